@@ -9,7 +9,8 @@
 //! ```
 //!
 //! [`Budgets`] is a state machine without I/O. Its host commits its [writes](Budgets::take_writes), delays
-//! each [`Pending`] result until its batch is durable, and sends its [calls](Budgets::take_call) to the queues.
+//! each [`Pending`] result until its batch is durable, and sends its [calls](Budgets::take_call) to the
+//! queues.
 //!
 //! # Invariants
 //! - Unless an estimate is too low, no window of time contains more draws than a rate allows.
@@ -37,6 +38,7 @@ use self::line::{Seniority, Waiter, WaiterId};
 use self::rules::Rules;
 use crate::id::{JobId, QueueName};
 use crate::job::Payload;
+pub use crate::queue::{Claimant, Presence};
 use crate::requests::ops::{
     CorrectDraw, DeclareBudget, DrawFromBudget, Drawn, OpenWait, QueueDeclared, SetBudget,
 };
@@ -60,28 +62,6 @@ const OVERFLOW_WAIT_MS: u64 = 15 * MINUTE_MS;
 const WAIT_MS_MAX: u64 = 6 * HOUR_MS;
 /// The maximum number of calls that have no answer yet.
 const CALLS_MAX: usize = 256;
-
-/// The part of a running job that decides its place in a line.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Claimant {
-    /// The job's group, or an empty text.
-    pub group: String,
-    /// The job's priority.
-    pub priority: i8,
-    /// The value of the signal that has ended the step's last wait.
-    pub signal: Option<Payload>,
-}
-
-/// A queue's answer to a [`Call`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
-    /// The job waits or is about to run, and has the signal if there was one.
-    Expected,
-    /// The job has the signal, but its queue is paused.
-    Paused,
-    /// The job has ended, or is delayed for another reason.
-    Gone,
-}
 
 /// A message for the queue of a waiter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,9 +182,18 @@ impl Budgets {
     /// Applies an operator's change.
     ///
     /// # Errors
-    /// `Invalid` for an invalid rate or name, and `Conflict` if there are too many budgets.
+    /// `Invalid` for an invalid rate or name. `Conflict` if there are too many budgets, or if waiters would
+    /// never fit and `force` is not set.
     pub fn set(&mut self, now: Timestamp, change: &SetBudget) -> Result<Pending<()>, ApiError> {
         let rules = self.rules_of(&change.budget)?.changed(change).map_err(invalid)?;
+        let known = self.ledgers.get(&change.budget).filter(|_| !change.force);
+        if let Some(count @ 1..) = known.map(|ledger| ledger.count_too_large(&rules)) {
+            let text = format!(
+                "the new rates are below the cost of {count} waiting steps, whose jobs would become dead; \
+                 correct the rates, or force the change"
+            );
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
         self.replace_rules(now, &change.budget, rules).map(|()| self.pending(()))
     }
 
@@ -245,8 +234,8 @@ impl Budgets {
     /// Draws all amounts for a job whose lease has been checked, or puts its step in line.
     ///
     /// # Errors
-    /// `NotFound` for an unknown budget, `Invalid` for an unknown unit, and `TooLarge` for a cost that exceeds
-    /// a rate.
+    /// `NotFound` for an unknown budget, `Invalid` for an unknown unit, and `TooLarge` for a cost that
+    /// exceeds a rate.
     pub fn draw(
         &mut self,
         now: Timestamp,

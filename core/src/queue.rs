@@ -66,6 +66,7 @@ pub use notes::{JobWarning, LeaseNote};
 pub use running::abilities::Kinds;
 pub use running::lease_batches::LeaseRecords;
 pub use running::suspects::Suspects;
+pub use steps::budget_waits::{Claimant, Presence};
 pub use storage::chunks::ChunkShape;
 pub use storage::cleaning::CleanRecord;
 pub use storage::record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+use windlass_protocol::budget::WAIT_PREFIX;
 pub use windlass_protocol::step::{StepFailure, first_signal};
 
-use crate::budget::WAIT_PREFIX;
 use crate::id::{InvalidName, JobId};
 use crate::job::Payload;
 use crate::limits;

@@ -100,8 +100,8 @@ impl Client {
     /// logs a difference.
     ///
     /// # Errors
-    /// Returns [`Error::Invalid`] for an invalid amount, or if a rate is not stored and the token may not store
-    /// it. See also [`Client::call`].
+    /// Returns [`Error::Invalid`] for an invalid amount, or if a rate is not stored and the token may not
+    /// store it. See also [`Client::call`].
     pub async fn declare_budget(&self, budget: &Budget) -> Result<(), Error> {
         let rate = |(group, unit, amount, per): &(Option<String>, String, f64, Duration)| {
             let amount = Amount::try_from(*amount).map_err(|why| Error::Invalid(format!("{unit}: {why}")))?;

@@ -301,6 +301,9 @@ impl JobCtx {
             // deleted it.
             Box::pin(state.finish_check()).await;
         }
+        // The connection's thread can deliver the response before this task polls for it. The other branches
+        // of a race would then never be called, and so not be saved as its losers.
+        tokio::task::yield_now().await;
         save.not_before_ms = state.order(|order| order.next_save());
         self.flush_output().await;
         let saved = self.note_lost_lease(Box::pin(self.call(save.clone())).await)?;

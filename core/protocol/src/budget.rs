@@ -127,6 +127,9 @@ impl FromStr for BudgetRate {
     fn from_str(text: &str) -> Result<BudgetRate, String> {
         let form = "write the rate as UNIT=AMOUNT/TIME, such as tokens=200000/1m";
         let (unit, rate) = crate::text::value(text).split_once('=').ok_or(form)?;
+        if rate.contains('=') {
+            return Err("give each rate separately".to_owned());
+        }
         let (amount, per) = rate.split_once('/').ok_or(form)?;
         let (unit, amount) = (unit.trim(), amount.trim());
         validate_name("unit", unit)?;
@@ -177,6 +180,7 @@ mod tests {
             ("tokens=200,000/1m", "without separators"),
             ("tokens=nan/1m", "from 0 to"),
             ("tokens=5/M", "ambiguous"),
+            ("tokens=5/s calls=1/s", "separately"),
             ("to kens=5/s", "not a valid name"),
         ] {
             assert!(text.parse::<BudgetRate>().unwrap_err().contains(hint), "{text}");

@@ -37,9 +37,14 @@ impl JobView {
         self.meta.run.steps.as_ref()?.awaited().filter(|_| waits)
     }
 
-    /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.
+    /// Whether the job is suspended without a deadline. Its `run_at` then has no meaning for users.
     pub fn has_no_deadline(&self, now: Timestamp) -> bool {
         let suspended_at = self.attempts.last().and_then(|run| run.ended_at);
-        self.awaited(now).and(suspended_at).is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX))
+        // The timeout of a wait for a budget is only a safeguard.
+        let is_for_budget =
+            || self.meta.run.waits().iter().all(|(name, _)| name.starts_with(crate::budget::WAIT_PREFIX));
+        self.awaited(now)
+            .and(suspended_at)
+            .is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX) || is_for_budget())
     }
 }

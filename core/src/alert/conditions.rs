@@ -127,9 +127,8 @@ impl Facts {
             let (oldest, name) = (budget.waiters.first()?, &budget.name);
             let ms = self.now.since_ms(oldest.since);
             let text = format!(
-                "a step has waited {} minutes for the budget {name}; raise its rates or enqueue less; waiting \
-                 steps: {}",
-                ms / MINUTE_MS,
+                "a step has waited {} for the budget {name}; raise its rates or enqueue less; waiting steps: {}",
+                crate::quantity::duration_text(ms - ms % if ms < MINUTE_MS { 1_000 } else { MINUTE_MS }),
                 budget.waiting
             );
             let alert = Alert { job: Some(oldest.job), ..about(&oldest.queue, AlertCode::Wait, text) };

@@ -14,6 +14,10 @@ use crate::time::Timestamp;
 /// How long the use of each minute is kept, in milliseconds.
 pub(super) const HISTORY_MS: u64 = 180 * MINUTE_MS;
 
+fn group_text(group: &str) -> String {
+    if group.is_empty() { "the group of ungrouped jobs".to_owned() } else { format!("group {group}") }
+}
+
 /// One budget.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
@@ -23,7 +27,7 @@ pub(super) struct Ledger {
     pub(super) line: Line,
     /// The use by the beginning of its minute.
     pub(super) history: BTreeMap<Timestamp, Amounts>,
-    /// Whether the records of the rules and of the shared account must be written, and those of which minutes.
+    /// Whether the records of the rules and of the shared account must be written, and of which minutes.
     pub(super) has_new_rules: bool,
     pub(super) has_new_use: bool,
     pub(super) changed_minutes: BTreeSet<Timestamp>,
@@ -87,8 +91,8 @@ impl Ledger {
         let new = (!self.line.groups.contains_key(group)).then(|| self.new_account(now, group));
         let own = new.as_ref().or_else(|| self.line.groups.get(group).map(|group| &group.account));
         let exceeded = self.line.shared.exceeded(amounts).map(|it| (it, String::new()));
-        let Some(((meter, amount), whose)) = exceeded
-            .or_else(|| Some((own?.exceeded(amounts)?, format!(" for {}", super::view::group_text(group)))))
+        let Some(((meter, amount), whose)) =
+            exceeded.or_else(|| Some((own?.exceeded(amounts)?, format!(" for {}", group_text(group)))))
         else {
             return Ok(());
         };
@@ -100,6 +104,20 @@ impl Ledger {
             meter.unit
         );
         Err(ApiError::new(ErrorCode::TooLarge, text))
+    }
+
+    /// Counts the waiters whose cost exceeds a limit of these rules.
+    pub(super) fn count_too_large(&self, rules: &Rules) -> usize {
+        let (rates, mut of_groups) = (Rates::of(rules), BTreeMap::new());
+        let shared = rates.shared_windows();
+        let is_too_large = |Waiter { group, amounts, .. }: &&Waiter| {
+            let own = of_groups.entry(group.clone()).or_insert_with(|| rates.windows_of(group));
+            shared
+                .iter()
+                .chain(&*own)
+                .any(|it| it.limit.is_some_and(|limit| amounts.get(&it.unit) > Some(&limit)))
+        };
+        self.line.oldest().map(|entry| &entry.waiter).filter(is_too_large).count()
     }
 
     /// Returns whether the amounts were drawn. Otherwise the step is in line, if it `may_wait`.

@@ -49,8 +49,8 @@ impl WaiterId {
     }
 }
 
-/// The part of a waiter that outlasts a lapse. The signal carries it, so that the budget can forget a job that
-/// may never run again.
+/// The part of a waiter that outlasts a lapse. The signal carries it, so that the budget can forget a job
+/// that may never run again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub(super) struct Seniority {
     pub(super) since: Timestamp,
@@ -273,7 +273,7 @@ impl Line {
             self.shared.hold(&entry.waiter.amounts);
             self.clock = self.clock.max(group.drawn);
             group.drawn = self.clock.saturating_add(share);
-            // New groups start at the clock. If it stood still, a stream of them would pass the others for ever.
+            // New groups start at the clock. If it stood still, a stream of them would starve the others.
             if group.in_line.is_empty() {
                 self.clock = self.clock.saturating_add(share / (self.turns.len() as u64 + 1));
             }

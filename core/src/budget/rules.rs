@@ -115,6 +115,13 @@ impl Rules {
             if self.declared.keys().chain(self.operator.keys()).all(|(_, known)| known != unit) {
                 return Err(format!("the budget has no unit {unit}"));
             }
+            // Only a group can be exempted from the rates of a pattern without having its own.
+            if self.get(&key).is_none() && (is_reset || group.is_none()) {
+                let group = self.entries().find(|entry| entry.1 == unit).and_then(|entry| entry.0);
+                let hint =
+                    group.map_or("name no group".to_owned(), |it| format!("name a group, such as {it}"));
+                return Err(format!("there is no such rate of the unit {unit}; {hint}"));
+            }
             if is_reset {
                 reset.insert(key);
             } else {

@@ -164,7 +164,7 @@ fn small_tenant_does_not_wait_for_a_backlog_and_a_large_call_runs() {
 fn stream_of_new_groups_does_not_starve_a_backlog() {
     let mut host = Host::new(&["tokens=1/1s"]);
     (0..10).for_each(|job| _ = host.draw(job, "old", 1));
-    for new in 100..160 {
+    for new in 100..220 {
         host.draw(new, &new.to_string(), 1);
         for job in host.pass(1_000) {
             assert!(host.draw(job, &if job < 10 { "old".to_owned() } else { job.to_string() }, 1).is_some());
@@ -229,6 +229,7 @@ fn lapsed_waiter_keeps_its_seniority_and_gets_a_longer_hold() {
 fn paused_and_ended_jobs_hold_nothing() {
     let mut host = Host::new(&["tokens=1/1h"]);
     (0..500).for_each(|job| _ = host.draw(job, "", 1));
+    host.pass(0);
     assert_eq!((host.pass_with(5_000, Presence::Gone), host.view().waiting), (vec![], 0));
     (1..4).for_each(|job| _ = host.draw(job, "", 1));
     assert_eq!((host.pass_with(3_600_000, Presence::Paused), host.view().waiting), (vec![1, 2, 3], 0));
@@ -240,7 +241,9 @@ fn changed_rate_applies_at_once_and_remembers_the_use() {
     assert!(host.draw(1, "", 10).is_some() && host.draw(2, "", 5).is_none() && host.draw(3, "", 9).is_none());
     host.set(&["tokens=15/1h"]);
     assert_eq!((host.used(), host.pass(0)), ("10".to_owned(), vec![2]));
-    host.set(&["tokens=8/1h"]);
+    let lower = SetBudget { budget: "b".to_owned(), rates: rates(&["tokens=8/1h"]), ..SetBudget::default() };
+    assert!(host.budgets.set(host.now, &lower).unwrap_err().message.contains("the cost of 1 waiting"));
+    _ = host.budgets.set(host.now, &SetBudget { force: true, ..lower }).unwrap();
     assert_eq!(host.pass(0), [3]);
     assert!(host.draw(2, "", 5).is_none());
     let error = host.send(3, ("", 0), 9, tokens(9)).unwrap_err();
@@ -313,6 +316,15 @@ fn mistakes_are_refused_and_change_nothing() {
         assert!(error.message.contains(hint), "{error}");
     }
     assert_eq!(host.budgets.list(host.now, &Caller::process().grant), [before]);
+}
+
+#[test]
+fn removal_of_a_rate_that_only_groups_have_must_name_one() {
+    let mut host = Host::new(&["* tokens=5/1m"]);
+    for member in ["unlimited", "reset"] {
+        let change = serde_json::from_value(json!({"budget": "b", member: [{"unit": "tokens"}]})).unwrap();
+        assert!(host.budgets.set(host.now, &change).unwrap_err().message.ends_with("such as *"));
+    }
 }
 
 #[test]

@@ -19,10 +19,6 @@ fn named(group: &str) -> Option<String> {
     (!group.is_empty()).then(|| group.to_owned())
 }
 
-pub(super) fn group_text(group: &str) -> String {
-    named(group).map_or_else(|| "the group of ungrouped jobs".to_owned(), |name| format!("group {name}"))
-}
-
 impl Budgets {
     /// Lists the budgets, as far as the caller may see them.
     pub fn list(&self, now: Timestamp, grant: &Grant) -> Vec<BudgetView> {
@@ -90,14 +86,22 @@ impl Ledger {
     fn reason(&self, now: Timestamp, name: &str, Entry { waiter, state, .. }: &Entry) -> String {
         let group = self.line.groups.get(&waiter.group);
         let own = group.and_then(|group| group.account.lacking(now, &waiter.amounts));
-        let (lacking, why) = match (own, self.line.shared.lacking(now, &waiter.amounts)) {
-            _ if *state != State::InLine => (None, "its turn has come, and a worker must run it".to_owned()),
-            (Some(own), _) => (Some(own), format!("{} is at its limit", group_text(&waiter.group))),
-            (None, Some(shared)) => (Some(shared), "the budget is at its limit".to_owned()),
-            (None, None) => (None, "other steps are ahead of it".to_owned()),
-        };
+        let shared = self.line.shared.lacking(now, &waiter.amounts);
+        let lacking = own.or(shared).filter(|_| *state == State::InLine);
         let lacking = lacking.map(|(unit, amount)| Amounts::from([(unit.to_owned(), amount)]));
-        format!("waits for {} of {name}; {why}", amounts_text(lacking.as_ref().unwrap_or(&waiter.amounts)))
+        let (amounts, group) = (amounts_text(lacking.as_ref().unwrap_or(&waiter.amounts)), &waiter.group);
+        // The dashboard translates whole sentences.
+        if *state != State::InLine {
+            format!("waits for {amounts} of {name}; its turn has come, and a worker must run it")
+        } else if own.is_some() && group.is_empty() {
+            format!("waits for {amounts} of {name}; the group of ungrouped jobs is at its limit")
+        } else if own.is_some() {
+            format!("waits for {amounts} of {name}; group {group} is at its limit")
+        } else if shared.is_some() {
+            format!("waits for {amounts} of {name}; the budget is at its limit")
+        } else {
+            format!("waits for {amounts} of {name}; other steps are ahead of it")
+        }
     }
 
     /// Returns the groups that use the largest part of a shared rate, or else of their own.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::budget::{Claimant, Presence};
+use super::{Claimant, Presence};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};

@@ -1,7 +1,7 @@
 //! Converts a [`Reply`] to the type that the caller expects.
 
 use super::Reply;
-use crate::budget::{Claimant, Presence};
+use super::{Claimant, Presence};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
 use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView};
 use crate::wire::ReportResult;

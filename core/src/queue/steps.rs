@@ -3,11 +3,11 @@
 //! Waits and [signals](self::signals) are commands of the same queue, so they never overlap and no wake-up
 //! is lost. A suspended job is an ordinary delayed job whose start time is the deadline.
 
+pub(super) mod budget_waits;
 pub(super) mod output;
 pub(super) mod signals;
 pub(super) mod step_records;
 
-mod budget_waits;
 mod waits;
 
 use std::sync::Arc;
@@ -84,8 +84,11 @@ impl Queue {
                 self.replace_signal(&known, &records, &name, value, fx)?
             }
             StepAction::BeginDraw(token) => {
-                let records = self.records_of(self.leased(id, token)?, stored);
-                self.begin_draw(token, &records, &name, fx)?
+                let job = self.leased(id, token)?;
+                let records = self.records_of(job, stored);
+                let claimant = self.steps.claimant(job, &records, &name);
+                self.delete_step(&records, &name, StepKind::Wait, fx);
+                Reply::Claimant(Box::new(claimant))
             }
             StepAction::EndBudgetWait(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
@@ -196,8 +199,11 @@ impl Queue {
         for name in options.abandon.iter().filter(|_| forgotten.is_some()) {
             self.abandon_wait(records, name, fx);
         }
-        if forgotten.is_some() {
-            self.forget_late_calls(&id, fx);
+        // The next turn of a loop uses the same names, and would wait for late calls at each suspension.
+        if forgotten.is_some()
+            && self.lease_of(&id).is_some_and(|lease| lease.job.meta().run.late_calls.is_some())
+        {
+            self.change_running(&id, fx, |job| job.meta_mut().run.late_calls = None);
         }
         // A resent request must not change the time of the step, because the worker may have used the time
         // from the first response.
@@ -214,14 +220,6 @@ impl Queue {
         let expired = !cancelled && self.lease_of(&id).is_some_and(has_expired);
         let saved = StepSaved { count: 1, cancelled, expired, at: records.not_before.map(|_| at) };
         self.release_without_room(now, id, fx).unwrap_or(Reply::Saved(saved))
-    }
-
-    /// Removes the names of late calls from a job. The next turn of a loop uses the same names, and would
-    /// otherwise wait for these calls at each suspension.
-    fn forget_late_calls(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        if self.lease_of(id).is_some_and(|lease| lease.job.meta().run.late_calls.is_some()) {
-            self.change_running(id, fx, |job| job.meta_mut().run.late_calls = None);
-        }
     }
 
     /// Records that a job has made progress: the running attempt becomes attempt 1, and the expiry is

@@ -34,16 +34,7 @@ impl Queue {
     /// Allocates the position of a job that becomes ready.
     pub(super) fn ready_place(&mut self, job: &Job, fx: &mut EffectsBuilder) -> JobPosition {
         let seq = self.take_seq(fx);
-        self.ready_place_at(job, seq)
-    }
-
-    /// Returns the position of a ready job with this sequence number.
-    #[inline]
-    pub(super) fn ready_place_at(&mut self, job: &Job, seq: u64) -> JobPosition {
-        match self.ready.groups().takes(job) {
-            true => self.ready.place_in_group(job, seq),
-            false => JobPosition::Ready { priority: job.priority, seq },
-        }
+        self.ready.place_at(job, seq)
     }
 
     /// Moves a job that has become due, or is in the wrong lane, to the lane of its group. Otherwise the jobs

@@ -51,7 +51,6 @@ use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse, ops};
 use windlass_core::store::{Room, Space};
-use windlass_core::time::Timestamp;
 use windlass_dashboard::RelayFigures;
 
 pub use alerts::sender::start as start_alerts;
@@ -117,8 +116,6 @@ pub struct DispatcherParts {
     pub budget: Arc<RequestLimits>,
     /// Permanent id of the node.
     pub node: String,
-    /// When the node started.
-    pub started_at: Timestamp,
     /// Once set, every request fails with `Unavailable`.
     pub stopping: AtomicBool,
     /// Tracks the audited requests that are in flight, so that a shutdown can wait for their responses.

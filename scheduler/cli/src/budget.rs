@@ -41,10 +41,10 @@ pub enum BudgetVerb {
     Set {
         /// The budget
         name: String,
-        /// A rate such as tokens=200000/1m, which replaces those of its unit; repeat it for further units or times
+        /// A rate such as tokens=200000/1m, which replaces those of its unit; repeat it for further rates
         #[arg(long, value_name = "UNIT=AMOUNT/TIME", group = "change")]
         rate: Vec<BudgetRate>,
-        /// Change the limits of each group that matches, such as acme, 'gold/*' or '*', instead of the shared ones
+        /// Change the rates of each matching group, such as acme, 'gold/*' or '*', not the shared ones
         #[arg(long, value_name = "PATTERN")]
         group: Option<String>,
         /// Remove the limits of a unit
@@ -53,6 +53,9 @@ pub enum BudgetVerb {
         /// Undo the changes to a unit, so that the declared rates apply again
         #[arg(long, value_name = "UNIT", group = "change")]
         reset: Vec<String>,
+        /// Accept rates that are below the cost of waiting steps, whose jobs then become dead
+        #[arg(long)]
+        force: bool,
     },
     /// Delete a budget; the steps that draw from it then fail
     #[command(visible_alias = "rm")]
@@ -74,14 +77,19 @@ pub fn run(args: BudgetArgs, out: Output) -> Result<(), CliError> {
             BudgetVerb::Get { name } => {
                 server.show(ops::GetBudget { budget: name }, out, |it| show(&it, out)).await
             }
-            BudgetVerb::Set { name, rate, group, unlimited, reset } => {
+            BudgetVerb::Set { name, rate, group, unlimited, reset, force } => {
                 let units = |units: Vec<String>| {
                     units.into_iter().map(|unit| BudgetUnit { unit, group: group.clone() }).collect()
                 };
                 let rates =
                     rate.into_iter().map(|rate| BudgetRate { group: group.clone(), ..rate }).collect();
-                let change =
-                    ops::SetBudget { budget: name, rates, unlimited: units(unlimited), reset: units(reset) };
+                let change = ops::SetBudget {
+                    budget: name,
+                    rates,
+                    unlimited: units(unlimited),
+                    reset: units(reset),
+                    force,
+                };
                 server.show(change, out, |it| show_rates(&it, out)).await
             }
             BudgetVerb::Delete { name, yes } => delete(&server, name, yes, out).await,

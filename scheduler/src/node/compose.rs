@@ -210,7 +210,6 @@ impl LocalNode {
                 Alerts::load(config.alerts.clone(), &writer).map_err(unreadable)?,
             ),
             budgets: BudgetHandle::start(registry.clone(), clock.clone()).map_err(unreadable)?,
-            started_at: clock.now().wall,
             registry,
             router,
             workers: worker_handle,
@@ -350,7 +349,7 @@ fn unreadable(error: impl std::fmt::Display) -> StartError {
 
 fn history(router: &Router, clock: &Clock, alerts: Alerts) -> History {
     let (mut history, registry, router) = (History::default(), router.registry().clone(), router.clone());
-    history.alerts = Arc::new(alerts);
+    (history.alerts, history.started_at) = (Arc::new(alerts), clock.now().wall);
     history.follow_with(registry, clock.clone(), move |queue| router.is_temporary(queue));
     history
 }

@@ -1,7 +1,7 @@
 //! Simulates a [budget](windlass_core::budget) from a seed, with two real queues whose jobs draw from it.
 //!
 //! Workers die and resend their requests, queues are paused, jobs are cancelled, and the server crashes at
-//! any point of a commit. A provider records each call, and `server` has the queues, the budget and the store.
+//! any point of a commit. A provider records each call, and `server` has the queues, budget and store.
 
 mod server;
 

@@ -70,7 +70,7 @@ def test_invalid_amount_is_refused(amount):
         with_cost(print, Windlass().budget("llm"), tokens=amount)
 
 
-@pytest.mark.parametrize("rate", ["0/min", "-1/min", "200,000/min", "5", 5])
+@pytest.mark.parametrize("rate", ["-1/min", "200,000/min", "5", 5])
 def test_invalid_rate_is_refused(rate):
     with pytest.raises((TypeError, ValueError), match="tokens"):
         Windlass().budget("llm", {"tokens": rate})

@@ -45,7 +45,7 @@ test("invalid amounts and rates are refused", () => {
   const jobs = new Windlass();
   for (const tokens of [-1, NaN, Infinity, 1e13, "4", undefined])
     assert.throws(() => jobs.budget("llm").cost({ tokens }), /tokens must be a number/);
-  for (const tokens of ["0/min", "-1/min", "200,000/min", "5", 5])
-    assert.throws(() => jobs.budget("llm", { tokens }), /tokens/);
+  for (const tokens of ["-1/min", "200,000/min", "5", 5])
+    assert.throws(() => jobs.budget("llm", { tokens }), /write it as/);
   assert.throws(() => jobs.budget("llm", {}, { per_group: {} }), /per_group/);
 });

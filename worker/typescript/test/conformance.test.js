@@ -44,6 +44,7 @@ class Script {
 
   async verify({ handler, script, job = {}, differsIn }, target) {
     this.program.load(handler);
+    this.program.budget = this.jobs.budget(randomUUID());
     const { max_attempts: maxAttempts, expires_in: expiresIn, keep_expiry: keepExpiry, ...options } = job;
     this.handle = await this.program.main.enqueue(null, { maxAttempts, expiresIn, keepExpiry, ...options });
     const play = async () => {
@@ -148,7 +149,7 @@ class ServerScript extends Script {
 
   async budget(amount) {
     const rates = [{ unit: "tokens", amount, per_ms: 60_000 }];
-    return (await this.site.api("PUT", `/budgets/${this.queue}`, { rates })).rates[0].used;
+    return (await this.site.api("PUT", `/budgets/${this.program.budget.name}`, { rates })).rates[0].used;
   }
 
   async limit(sender, atOnce) {

@@ -1,4 +1,4 @@
-//! Begins and ends the waits for [budgets](crate::budget).
+//! Begins and ends the waits for budgets.
 //!
 //! Such a wait is no progress, so the job keeps its attempts, its expiry and its position in the queue. Its
 //! record lasts only until the next draw, so that a step can wait any number of times under one name.
@@ -6,36 +6,49 @@
 use std::sync::Arc;
 
 use super::signals::{SignalTarget, WakeCause, open_waits};
-use super::step_records::Records;
-use crate::budget::{Claimant, Presence};
+use super::step_records::{Records, Steps};
 use crate::job::{Job, JobState, Payload};
-use crate::queue::effect::{Refusal, Reply};
+use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::{StepKind, StepState};
 use crate::step::StepRecord;
 use crate::store::keys::JobPosition;
 use crate::time::Now;
-use crate::wire::Token;
 
-impl Queue {
-    pub(super) fn begin_draw(
-        &mut self,
-        token: Token,
-        records: &Records,
-        wait: &str,
-        fx: &mut EffectsBuilder,
-    ) -> Result<Reply, Refusal> {
-        let job = self.leased(records.owner.job, token)?;
-        let claimant = Claimant {
+/// The part of a running job that decides its place in a line.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Claimant {
+    /// The job's group, or an empty text.
+    pub group: String,
+    /// The job's priority.
+    pub priority: i8,
+    /// The value of the signal that has ended the step's last wait.
+    pub signal: Option<Payload>,
+}
+
+/// Whether a job still waits for a budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// The job waits or is about to run, and has the signal if there was one.
+    Expected,
+    /// The job has the signal, but its queue is paused.
+    Paused,
+    /// The job has ended, or is delayed for another reason.
+    Gone,
+}
+
+impl Steps {
+    pub(super) fn claimant(&self, job: &Job, records: &Records, wait: &str) -> Claimant {
+        Claimant {
             group: job.group().unwrap_or_default().to_owned(),
             priority: job.priority,
-            signal: self.steps.find_step(records, wait, StepKind::Wait).and_then(|step| step.value),
-        };
-        self.delete_step(records, wait, StepKind::Wait, fx);
-        Ok(Reply::Claimant(Box::new(claimant)))
+            signal: self.find_step(records, wait, StepKind::Wait).and_then(|step| step.value),
+        }
     }
+}
 
+impl Queue {
     pub(super) fn end_budget_wait(
         &mut self,
         now: Now,
@@ -73,7 +86,7 @@ impl Queue {
         // Due timers are ordered by this time. The job was ahead of them when its last run began.
         let last_run = job.past.as_ref().and_then(|past| past.history.last());
         job.run_at = last_run.map_or(job.enqueued_at, |run| run.started_at);
-        let place = self.ready_place_at(&job, seq);
+        let place = self.ready.place_at(&job, seq);
         self.remove_record(from, fx);
         self.write_at(place, &job, fx);
         self.unflushed.recall(&job.id);

@@ -23,13 +23,8 @@ pub(crate) struct Reported {
 }
 
 impl Queue {
-    fn head_of(&self, id: &JobId) -> Option<&OutputHead> {
+    pub(super) fn head_of(&self, id: &JobId) -> Option<&OutputHead> {
         self.lease_of(id)?.reported.as_ref()?.head.as_ref()
-    }
-
-    /// Returns whether a command of a running job must read the head of its output.
-    pub(super) fn lacks_head(&self, id: &JobId) -> bool {
-        self.lease_of(id).is_some_and(|lease| lease.job.has_output()) && self.head_of(id).is_none()
     }
 
     pub(super) fn emit(

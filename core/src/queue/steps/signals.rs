@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use windlass_protocol::budget::WAIT_PREFIX;
+
 use super::step_records::Records;
-use crate::budget::WAIT_PREFIX;
 use crate::id::JobId;
 use crate::job::{Job, JobState, Payload};
 use crate::limits;

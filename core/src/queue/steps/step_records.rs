@@ -131,7 +131,9 @@ impl Queue {
                 records.as_ref().and_then(|it| self.steps.step_record(it, &names::counter(&step.name)));
             wanted.push(names::next_in(&step.name, counter).1);
         }
-        wanted.extend(self.lacks_head(&id).then(|| names::OUTPUT_HEAD.to_owned()));
+        let lacks_head =
+            self.lease_of(&id).is_some_and(|lease| lease.job.has_output()) && self.head_of(&id).is_none();
+        wanted.extend(lacks_head.then(|| names::OUTPUT_HEAD.to_owned()));
         let needs_job = matches!(
             step.action,
             StepAction::Signal { .. }

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use windlass_protocol::budget::WAIT_PREFIX;
+
 use super::step_records::{Records, Steps};
-use crate::budget::WAIT_PREFIX;
 use crate::id::JobId;
 use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};

@@ -1,9 +1,9 @@
 //! Tests what a job keeps while it waits for a budget.
 
 use super::rules::{ANN, Rules};
-use crate::budget::Presence;
 use crate::id::{JobId, RequestId};
 use crate::job::{JobSpec, JobState, Payload, RunAt};
+use crate::queue::Presence;
 use crate::queue::{Command, QueueOutput, Reply};
 use crate::requests::ops::OpenWait;
 use crate::step::{StepAction, StepCommand};

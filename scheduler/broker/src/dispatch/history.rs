@@ -52,6 +52,8 @@ pub struct History {
     pub series: Arc<Series>,
     /// The settings and rules of the alerts.
     pub alerts: Arc<crate::alerts::Alerts>,
+    /// When the node started.
+    pub started_at: Timestamp,
 }
 
 #[derive(Default)]

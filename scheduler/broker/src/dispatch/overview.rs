@@ -136,7 +136,7 @@ impl DispatcherParts {
         let node = NodeView {
             id: self.node.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            started_at: self.started_at,
+            started_at: self.history.started_at,
             epoch: self.writer.store().epoch(),
             ..NodeView::default()
         };

@@ -13,7 +13,10 @@ const GROWTH_SPAN_MS_MIN: u64 = 15_000;
 
 impl DispatcherParts {
     pub(super) async fn series(&self, grant: &Grant, query: SeriesQuery) -> Result<SeriesView, ApiError> {
-        self.history.series.query(&self.writer, query, grant, self.started_at, self.clock.now().wall).await
+        self.history
+            .series
+            .query(&self.writer, query, grant, self.history.started_at, self.clock.now().wall)
+            .await
     }
 
     /// Adds a user's annotation, and returns when it is durable.

@@ -205,24 +205,9 @@ impl Scope {
     async fn durable(&self, it: &Instruction) -> Result<Value, Error> {
         let (job, name, options) = (&self.job, it.name(), &it.options);
         let timeout = || it.arguments.get(1).and_then(Value::as_str).map_or(Duration::MAX, duration);
-        let limit = options["timeout"].as_str().map_or(Duration::MAX, duration);
         let or_timeout = |value: Option<Value>| value.unwrap_or_else(|| "timeout".into());
-        let cost =
-            options["cost"].as_f64().map(|cost| Budget::new(job.queue().as_str()).cost([("tokens", cost)]));
         match it.operation.as_str() {
-            "step" => match &cost {
-                Some(cost) => job.step_with_cost(name, cost, || self.work(it)).await,
-                None => job.step_with_timeout(name, limit, || self.work(it)).await,
-            },
-            "try_step" => {
-                let attempts = options["attempts"].as_u64().unwrap_or(1) as u32;
-                let backoff = duration(options["backoff"].as_str().unwrap_or("1s"));
-                let retries = StepRetries::new(attempts, backoff).timeout(limit);
-                match &cost {
-                    Some(cost) => job.try_step_with_cost(name, retries, cost, || self.work(it)).await,
-                    None => job.try_step(name, retries, || self.work(it)).await,
-                }
-            }
+            "step" | "try_step" => self.step(it).await,
             "on_cancel" => {
                 let undo = || async { self.sequence(&it.body).await.map(drop).map_err(Error::other) };
                 if options["own_names"] == true {
@@ -279,6 +264,22 @@ impl Scope {
                 }
             }
             other => panic!("unknown instruction {other}"),
+        }
+    }
+
+    async fn step(&self, it: &Instruction) -> Result<Value, Error> {
+        let (job, name, options, work) = (&self.job, it.name(), &it.options, || self.work(it));
+        let limit = options["timeout"].as_str().map_or(Duration::MAX, duration);
+        let attempts = options["attempts"].as_u64().unwrap_or(1) as u32;
+        let retries =
+            StepRetries::new(attempts, duration(options["backoff"].as_str().unwrap_or("1s"))).timeout(limit);
+        let cost =
+            options["cost"].as_f64().map(|cost| Budget::new(job.queue().as_str()).cost([("tokens", cost)]));
+        match (it.operation == "step", cost) {
+            (true, Some(cost)) => job.step_with_cost(name, &cost, work).await,
+            (true, None) => job.step_with_timeout(name, limit, work).await,
+            (false, Some(cost)) => job.try_step_with_cost(name, retries, &cost, work).await,
+            (false, None) => job.try_step(name, retries, work).await,
         }
     }
 }

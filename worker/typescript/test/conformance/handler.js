@@ -18,7 +18,6 @@ export class Program {
       const now = JSON.stringify(body).includes("sleep_until") ? await job.now() : undefined;
       return sequence({ program: this, job, now, turns: [] }, body);
     };
-    this.budget = jobs.budget(queue);
     this.main = jobs.define("main", { queue });
     this.child = jobs.define("child", { queue });
     this.handlers = [

@@ -37,6 +37,9 @@ pub struct SetBudget {
     /// The units that get the rates again which the application has declared, if any.
     #[serde(default)]
     pub reset: Vec<BudgetUnit>,
+    /// Whether to accept rates that are below the cost of waiting steps, whose jobs then become dead.
+    #[serde(default)]
+    pub force: bool,
 }
 
 /// Stores the rates that an application declares. Without an operator's rights for all queues, it only

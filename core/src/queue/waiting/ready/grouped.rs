@@ -44,6 +44,15 @@ impl Ready {
         self.groups.place(job, seq)
     }
 
+    /// Returns the position of any ready job with this sequence number.
+    #[inline]
+    pub(crate) fn place_at(&mut self, job: &Job, seq: u64) -> JobPosition {
+        match self.groups.takes(job) {
+            true => self.place_in_group(job, seq),
+            false => JobPosition::Ready { priority: job.priority, seq },
+        }
+    }
+
     /// Returns the position for a job that is set aside, in a separate lane for its kind.
     pub(crate) fn place_by_kind(&mut self, job: &Job, seq: u64) -> JobPosition {
         self.groups.place_with(job, true, seq)

@@ -5,7 +5,7 @@ import { hasCode } from "../../common.js";
 import type { Operation, Place } from "./place.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
 import type { WaitJson } from "./step-backend.js";
-import { outcomeOf } from "./waits.js";
+import { awaitEnd } from "./wait-end.js";
 
 /** Leaves `StepRun.work`, inside which the job cannot be suspended. */
 class NoRoom extends Error {
@@ -24,7 +24,7 @@ export async function whenPaid<Value>(run: StepRun, operation: Operation, work: 
       return await run.work(operation, work);
     } catch (error) {
       if (!(error instanceof NoRoom)) throw error;
-      await outcomeOf(run, operation, error.wait);
+      await awaitEnd(run, operation, error.wait);
       // The next draw deletes the wait on the server, so that it can begin again.
       run.values.forget({ steps: [], waits: [error.wait.name] });
     }

@@ -20,6 +20,7 @@ import type { StepRun } from "./run.js";
 import { store } from "./saving.js";
 import type { WaitJson } from "./step-backend.js";
 import type { Known } from "./values.js";
+import { awaitEnd } from "./wait-end.js";
 
 /** The server's limit for the number of signals in one wait. */
 const SIGNALS_MAX = 16;
@@ -89,19 +90,7 @@ export async function outcomeOf(
   const isLeftOver = known && known.state !== "signalled" && operation.turn?.isNewerThan(known);
   if (isLeftOver) await deleteLeftOver(run, operation, name, known);
   const end = isLeftOver || known?.state === "suspended" ? undefined : known;
-  run.checked(() => run.values.checkRoom("waits", name));
-  // The copy is no wait, so that other outcomes can show the handler to be on its branch. None may return during
-  // the saves, because this wait may already have an earlier end.
-  if (!end && !run.caught.isEmpty)
-    await run.track({ ...operation, isWait: false }, async () => run.caught.goOn(operation));
-  if (!end && !run.deferred.isEmpty && !run.job.stopReason) await run.track(operation, () => run.deferred.flush());
-  if (prepare && !end) {
-    run.checkMayWait(operation);
-    await run.work(operation, prepare);
-  }
-  const { state, json } = await run.waits.add(operation, wait, end);
-  run.values.passWait(end);
-  return state === "signalled" ? run.decode(name, json) : undefined;
+  return awaitEnd(run, operation, wait, end, prepare);
 }
 
 /** Deletes a wait that an earlier turn has left, unless that could lose a signal that is just arriving. */

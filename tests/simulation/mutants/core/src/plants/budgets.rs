@@ -1,4 +1,4 @@
-//! Injects bugs into budgets: draws that are forgotten or refunded twice, and waiters that are passed or lost.
+//! Injects bugs into budgets: forgotten draws, double refunds, and waiters that are passed or lost.
 
 use super::{Edit, Plant};
 
