@@ -19,6 +19,7 @@
 
 mod account;
 mod draws;
+mod lanes;
 mod ledger;
 mod line;
 mod records;
@@ -156,7 +157,9 @@ impl Budgets {
     fn find(&self, name: &str) -> Result<&Ledger, ApiError> {
         self.ledgers.get(name).filter(|ledger| !ledger.rules.is_empty()).ok_or_else(|| {
             let near = crate::suggest::nearest(name, self.existing().map(|(name, _)| name.as_str()));
-            let hint = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
+            let hint = near.map_or("; set it, or apply its declaration".to_owned(), |near| {
+                format!("; did you mean {near}?")
+            });
             ApiError::new(
                 ErrorCode::NotFound,
                 format!("there is no budget {:?}{hint}", format!("{name:.100}")),

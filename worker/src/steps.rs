@@ -421,6 +421,7 @@ where
     F: Future<Output = Result<T, E>>,
 {
     job.running().steps.state().free_nested(name);
+    job.running().steps.state().inherit_draw(name);
     // The function's future is boxed. Otherwise each enclosing future would hold a copy of it, and nested
     // steps would overflow the stack.
     let work = CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await });

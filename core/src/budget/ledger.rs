@@ -130,6 +130,7 @@ impl Ledger {
         may_wait: bool,
     ) -> bool {
         self.open_group(now, &waiter.group);
+        self.line.end_stall(now, &waiter.queue);
         let (mut is_next, mut arrival) = (was_drawn, None);
         let (group, amounts) = (waiter.group.clone(), waiter.amounts.clone());
         if let Some((earlier, state, arrived)) = self.line.remove(now, id) {

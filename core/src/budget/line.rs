@@ -3,6 +3,9 @@
 //! A higher priority goes first. Groups take turns by start-time fair queueing: the group that has drawn the
 //! smallest share goes next, and nobody passes it. A group at its own limit is skipped. Within a group, the
 //! waiter that has waited longest goes first.
+//!
+//! A queue in which a hold has lapsed is skipped until one of its jobs draws again. Otherwise a queue without
+//! free workers would keep the whole budget reserved, one waiter after another.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,6 +15,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::account::Account;
+use super::lanes::{Lanes, Rank, Stalls};
 use super::{Amounts, Call, Presence, WAIT_PREFIX, hash};
 use crate::id::{JobId, QueueName};
 use crate::job::Payload;
@@ -19,9 +23,9 @@ use crate::requests::ops::DrawFromBudget;
 use crate::time::Timestamp;
 
 /// How long a woken job has to claim its first hold, in milliseconds.
-const HOLD_MS: u64 = 10_000;
+const HOLD_MS: u64 = 2_000;
 /// How often that time doubles for a job that comes too late.
-const DOUBLINGS_MAX: u32 = 5;
+const DOUBLINGS_MAX: u32 = 7;
 /// The time between two checks for waiters whose jobs have ended, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 5_000;
 /// The number of waiters in one such check.
@@ -101,8 +105,6 @@ pub(super) struct Entry {
     arrival: u64,
 }
 
-/// A waiter's position in the line of its group.
-type Rank = (Reverse<i8>, Timestamp, u64, WaiterId);
 /// A group's position among the groups. It ends with the rank of the group's first waiter.
 type Turn = (Reverse<i8>, u64, Rank);
 
@@ -115,7 +117,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) account: Account,
-    pub(super) in_line: BTreeSet<Rank>,
+    pub(super) in_line: Lanes,
     /// The number of its waiters in any state.
     waiters: usize,
     /// The sum of the shares that it has drawn, on the scale of [`Line::clock`].
@@ -137,6 +139,7 @@ pub(super) struct Line {
     /// The times at which a group is below its limit again, or can be forgotten.
     alarms: BTreeSet<(Timestamp, String)>,
     lapses: BTreeSet<(Timestamp, WaiterId)>,
+    pub(super) stalls: Stalls,
     /// The share from which a group starts that was idle, so that it gets no credit for that time.
     clock: u64,
     versions: u64,
@@ -182,7 +185,7 @@ impl Line {
         if group.in_line.is_empty() {
             group.drawn = group.drawn.max(self.clock);
         }
-        group.in_line.insert(entry.rank(id));
+        group.in_line.insert(&entry.waiter.queue, entry.rank(id));
         group.waiters += 1;
         self.by_age.insert((entry.waiter.seniority.since, arrival, id));
         self.entries.insert(id, entry);
@@ -193,7 +196,7 @@ impl Line {
     pub(super) fn remove(&mut self, now: Timestamp, id: WaiterId) -> Option<(Waiter, State, u64)> {
         let entry = self.entries.remove(&id)?;
         let (waiter, group) = (&entry.waiter, self.groups.get_mut(&entry.waiter.group)?);
-        group.in_line.remove(&entry.rank(id));
+        group.in_line.remove(&entry.waiter.queue, &entry.rank(id));
         group.waiters -= 1;
         if let State::Held(lapse) = entry.state {
             group.account.release(&waiter.amounts);
@@ -234,13 +237,14 @@ impl Line {
     }
 
     fn first_of(&self, group: &Group) -> Option<(Rank, &Waiter)> {
-        let rank = *group.in_line.first()?;
+        let rank = group.in_line.first(&self.stalls)?;
         Some((rank, &self.entries.get(&rank.3)?.waiter))
     }
 
     /// Updates the turn and the alarm of a group.
     pub(super) fn review(&mut self, now: Timestamp, name: &str) {
         let Some(group) = self.groups.get(name) else { return };
+        self.stalls.note_skipped(name, &group.in_line);
         let listed = match self.first_of(group) {
             None => (None, (group.waiters == 0).then(|| group.account.idle_at())),
             Some((_, waiter)) if self.never_fits(group, waiter) => (None, Some(now)),
@@ -259,11 +263,16 @@ impl Line {
         }
     }
 
+    /// Lets the waiters of a queue take their turns again.
+    pub(super) fn end_stall(&mut self, now: Timestamp, queue: &QueueName) {
+        self.stalls.end(queue).iter().for_each(|name| self.review(now, name));
+    }
+
     /// Takes the first waiter of a group out of the line, so that its job gets a signal.
     fn call_first(&mut self, now: Timestamp, id: WaiterId, state: State) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let Some(group) = self.groups.get_mut(&entry.waiter.group) else { return };
-        group.in_line.remove(&entry.rank(id));
+        group.in_line.remove(&entry.waiter.queue, &entry.rank(id));
         self.versions += 1;
         (entry.state, entry.version) = (state, self.versions);
         self.calls.push_back((id, entry.version));
@@ -300,12 +309,21 @@ impl Line {
         self.fits_at = Some(now);
         for _ in 0..WORK_MAX {
             if let Some(&(_, id)) = self.lapses.first().filter(|(at, _)| *at <= now) {
+                if let Some(entry) = self.entries.get(&id) {
+                    self.stalls.begin(now, entry.waiter.queue.clone());
+                }
                 self.forget(now, id);
+            } else if let Some((_, queue)) = self.stalls.next_end().filter(|(at, _)| *at <= now) {
+                self.end_stall(now, &queue.clone());
             } else if let Some((_, name)) = self.alarms.first().filter(|(at, _)| *at <= now).cloned() {
                 self.handle_alarm(now, &name);
             } else {
                 let first = self.turns.first().map(|(.., rank)| rank.3);
                 let waiter = first.and_then(|id| self.entries.get(&id)).map(|entry| &entry.waiter);
+                if let Some(skipped) = waiter.filter(|waiter| self.stalls.has(&waiter.queue)) {
+                    self.review(now, &skipped.group.clone());
+                    continue;
+                }
                 match first.zip(waiter.and_then(|waiter| self.shared.fits_at(now, &waiter.amounts))) {
                     Some((id, at)) if at <= now => self.call_first(now, id, State::Held(None)),
                     later => {
@@ -343,13 +361,16 @@ impl Line {
         self.check_at = self.check_at.min(now);
         let late = self.lapses.iter().rev().take_while(|(at, _)| *at > now.plus_ms(HOLD_MS << DOUBLINGS_MAX));
         Vec::from_iter(late.map(|(_, id)| *id)).into_iter().for_each(|id| self.forget(now, id));
+        self.stalls = Stalls::default();
         Vec::from_iter(self.groups.keys().cloned()).iter().for_each(|name| self.review(now, name));
         self.fits_at = Some(now);
     }
 
     pub(super) fn due_at(&self) -> Option<Timestamp> {
         let (lapse, alarm) = (self.lapses.first().map(|it| it.0), self.alarms.first().map(|it| it.0));
-        [self.fits_at, lapse, alarm, (self.len() > 0).then_some(self.check_at)].into_iter().flatten().min()
+        let (stall, check) =
+            (self.stalls.next_end().map(|it| it.0), (self.len() > 0).then_some(self.check_at));
+        [self.fits_at, lapse, alarm, stall, check].into_iter().flatten().min()
     }
 
     pub(super) fn has_calls(&self) -> bool {

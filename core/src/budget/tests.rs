@@ -31,9 +31,12 @@ fn tokens(amount: u32) -> Amounts {
     serde_json::from_value(json!({"tokens": amount})).unwrap()
 }
 
+/// The jobs from this number on are in a second queue.
+const SECOND_QUEUE: u32 = 10_000;
+
 fn lease(job: u32) -> LeaseRef {
     LeaseRef {
-        queue: "q".parse().unwrap(),
+        queue: if job < SECOND_QUEUE { "q" } else { "second" }.parse().unwrap(),
         id: JobId(u128::from(job).to_be_bytes()),
         token: Token { epoch: 1, delivery: 1 },
     }
@@ -220,9 +223,38 @@ fn lapsed_waiter_keeps_its_seniority_and_gets_a_longer_hold() {
         host.draw(job, "", 1);
         host.pass(1);
     }
-    assert_eq!([host.pass(60_000), host.pass(9_999), host.pass(1)], [vec![1], vec![], vec![2]]);
-    assert!(host.draw(1, "", 1).is_none());
-    assert_eq!([host.pass(10_000), host.pass(19_999), host.pass(1)], [vec![1], vec![], vec![3]]);
+    assert_eq!(
+        [host.pass(60_000), host.pass(2_000), host.pass(9_999), host.pass(1)],
+        [vec![1], vec![], vec![], vec![2]]
+    );
+    assert!(host.draw(1, "", 1).is_none() && host.draw(2, "", 1).is_some());
+    assert_eq!([host.pass(60_000), host.pass(3_999)], [vec![1], vec![]]);
+    assert!(host.view().waiters[0].reason.contains("its turn"));
+    host.pass(1);
+    assert_eq!(host.view().waiting, 1);
+}
+
+#[test]
+fn queue_without_a_free_worker_is_skipped_until_it_draws_again() {
+    for groups in [1, 40] {
+        let mut host = Host::new(&["tokens=1/1s"]);
+        (0..100)
+            .chain(SECOND_QUEUE..SECOND_QUEUE + 20)
+            .for_each(|job| _ = host.draw(job, &(job % groups).to_string(), 1));
+        let (mut late, mut served) = (Vec::new(), 0);
+        for _ in 0..35 {
+            for job in host.pass(1_000) {
+                match job < SECOND_QUEUE {
+                    true => late.push(job),
+                    false => served += u32::from(host.draw(job, &(job % groups).to_string(), 1).is_some()),
+                }
+            }
+        }
+        assert!(served == 20 && late.len() <= 3, "{served} {late:?}");
+        assert!(host.view().waiters[0].reason.ends_with("skipped until a worker is free"));
+        host.draw(late[0], &(late[0] % groups).to_string(), 1);
+        assert_eq!(host.pass(1_000).len(), 1);
+    }
 }
 
 #[test]

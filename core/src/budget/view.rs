@@ -93,6 +93,8 @@ impl Ledger {
         // The dashboard translates whole sentences.
         if *state != State::InLine {
             format!("waits for {amounts} of {name}; its turn has come, and a worker must run it")
+        } else if self.line.stalls.has(&waiter.queue) {
+            format!("waits for {amounts} of {name}; its queue is skipped until a worker is free")
         } else if own.is_some() && group.is_empty() {
             format!("waits for {amounts} of {name}; the group of ungrouped jobs is at its limit")
         } else if own.is_some() {

@@ -29,7 +29,7 @@ use server::{Server, Then};
 /// No window of time has more calls than a rate allows, because no estimate is too low.
 const RATES_HOLD: &str = "rates hold";
 /// A new draw passes no waiter of a higher priority that is within its group's limits, nor one of its own
-/// group and priority.
+/// group and priority, unless that waiter's queue is stalled.
 const NOBODY_PASSES: &str = "nobody passes a waiter";
 /// Every job ends, long before its wait would time out.
 const WAITERS_RUN: &str = "every waiter runs";
@@ -216,7 +216,8 @@ impl World {
     fn check_order(&mut self, run: &Run) -> Checked {
         let view =
             self.server.budgets.get(self.now().wall, &Caller::process().grant, BUDGET).map_err(fault)?;
-        for waiter in view.waiters.iter().filter(|waiter| !waiter.reason.contains("its turn")) {
+        let is_exempt = |reason: &str| reason.contains("its turn") || reason.contains("is skipped");
+        for waiter in view.waiters.iter().filter(|waiter| !is_exempt(&waiter.reason)) {
             let job = self.server.queues[queue_index(&waiter.queue)].driver.queue().view(&waiter.job);
             let Some(priority) = job.map(|job| job.priority) else { continue };
             let is_ahead = match waiter.group.as_deref().unwrap_or_default() == run.group {

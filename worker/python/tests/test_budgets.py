@@ -14,6 +14,7 @@ def test_fake_records_costs_with_their_corrections(windlass_fake):
     llm = app.budget("llm", {"tokens": "1/min"})
 
     def ask(parts):
+        current_job().used(requests=None)
         for tokens in parts:
             current_job().step(f"part {tokens}", lambda tokens=tokens: current_job().used(tokens=tokens))
 

@@ -1,5 +1,6 @@
 //! Draws the cost of a step before its function is called, and corrects it afterwards.
 
+use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 
@@ -7,6 +8,7 @@ use windlass_protocol::budget::Amounts;
 use windlass_protocol::requests::ErrorCode;
 use windlass_protocol::requests::ops::{CorrectDraw, DrawFromBudget, OpenWait};
 
+use super::CURRENT_STEP;
 use super::run_state::RunState;
 use super::threads::StepScope;
 use crate::budget::{Cost, add};
@@ -19,6 +21,21 @@ pub(super) struct Draw {
     id: String,
     estimates: Amounts,
     used: Amounts,
+    /// The step, and those that it has called.
+    steps: HashSet<String>,
+}
+
+impl RunState {
+    /// Lets a step inside another one report to the draw of that one.
+    pub(super) fn inherit_draw(&self, step: &str) {
+        let _ = CURRENT_STEP.try_with(|outer| {
+            let mut draws = self.draws.lock();
+            draws
+                .values_mut()
+                .find(|draw| draw.steps.contains(outer))
+                .map(|draw| draw.steps.insert(step.to_owned()))
+        });
+    }
 }
 
 impl JobCtx {
@@ -31,7 +48,8 @@ impl JobCtx {
     pub fn used(&self, unit: &str, amount: impl Into<f64>) -> Result<(), Error> {
         let step = StepScope::of(self).step;
         let mut draws = self.running().steps.state().draws.lock();
-        match step.and_then(|step| draws.get_mut(&step)).filter(|draw| draw.estimates.contains_key(unit)) {
+        let own = step.and_then(|step| draws.values_mut().find(|draw| draw.steps.contains(&step)));
+        match own.filter(|draw| draw.estimates.contains_key(unit)) {
             Some(draw) => add(&mut draw.used, unit, amount.into()).map_err(Error::Invalid),
             None => Err(Error::Invalid(format!("call used inside a step whose cost has the unit {unit:?}"))),
         }
@@ -84,7 +102,8 @@ impl JobCtx {
             Error::Server(error) if error.code == ErrorCode::TooLarge => state.misuse(error.message),
             other => other,
         })?;
-        let draw = drawn.draw.map(|id| (step.to_owned(), Draw { id, estimates, used: Amounts::new() }));
+        let (used, steps) = (Amounts::new(), HashSet::from([step.to_owned()]));
+        let draw = drawn.draw.map(|id| (step.to_owned(), Draw { id, estimates, used, steps }));
         state.draws.lock().extend(draw);
         Ok(drawn.wait)
     }

@@ -73,7 +73,7 @@ export type { OutboxRow, Transaction, TransactionOption } from "./client/outbox.
 export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "./common/outcomes.js";
 export type { EnqueueOutcome, OutgoingJob, Published, PublishedMany } from "./client/producer.js";
 export { type Schema, SchemaError } from "./common/schema.js";
-export type { Amounts, Budget, BudgetOptions, Cost, Rates } from "./client/budget.js";
+export type { Amounts, Budget, BudgetOptions, Cost, Rates, UsedAmounts } from "./client/budget.js";
 export type { Erasure } from "./client/erasure.js";
 export type { JobQuery, ListedJob } from "./client/search.js";
 export type { Sentry } from "./telemetry/sentry.js";

@@ -11,7 +11,8 @@ test("the fake records costs with their corrections, also from nested steps", as
   const [work, cost] = [jobs.define("work"), jobs.budget("llm").cost({ requests: 1, tokens: 4000 })];
   const handler = work.handle(async (_, job) => {
     async function ask() {
-      job.used({ tokens: 2 });
+      job.used({ tokens: 2, requests: null });
+      job.used({ requests: undefined });
       await job.step("part", () => job.used({ tokens: 0.5 }));
       assert.throws(() => job.used({ token: 1 }), /no unit token/);
     }

@@ -11,6 +11,9 @@ export type Rates = Readonly<Record<string, string | readonly string[]>>;
 /** The amount of each unit, such as `{ requests: 1, tokens: 4000 }`. */
 export type Amounts = Readonly<Record<string, number>>;
 
+/** The used amount of each unit. A unit with `undefined` or `null` keeps its estimate. */
+export type UsedAmounts = Readonly<Record<string, number | null | undefined>>;
+
 /** The options of {@link Windlass.budget}. */
 export interface BudgetOptions {
   /** The rates that each group of jobs has for itself. The jobs without a group count as one group. */

@@ -13,7 +13,7 @@ import {
   wholeNumber,
 } from "../common.js";
 import type { RunningJob } from "../worker/running-job.js";
-import type { Amounts } from "./budget.js";
+import type { UsedAmounts } from "./budget.js";
 import type { Producer } from "./producer.js";
 import type { FlowMethods, StepMethods, StepOptions, Stored } from "./steps.js";
 
@@ -105,7 +105,7 @@ export interface JobContext extends Job, FlowMethods {
    * Reports what the running step has used. The amounts replace the estimates of its option `cost`, and those of
    * several calls are added. A refund lets waiting steps run earlier. Without a call, the estimates count.
    */
-  used(amounts: Amounts): void;
+  used(amounts: UsedAmounts): void;
   /** With a timeout, the function gets a signal that is aborted at that timeout, or together with `job.signal`. */
   step<Value>(
     name: string,

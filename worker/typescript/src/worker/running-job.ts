@@ -1,6 +1,6 @@
 // A job from its delivery until its outcome is known.
 
-import type { Amounts } from "../client/budget.js";
+import type { UsedAmounts } from "../client/budget.js";
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
 import {
@@ -350,7 +350,7 @@ export class RunningJob implements JobContext {
     return step && `${this.id}:${step.givenName}${step.turn?.suffix ?? ""}`;
   }
 
-  used(amounts: Amounts): void {
+  used(amounts: UsedAmounts): void {
     addUsed(this.#steps?.calls.place(), amounts);
   }
 

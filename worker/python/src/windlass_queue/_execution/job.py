@@ -433,11 +433,11 @@ class Job:
         scope = self._durable().scope() if self._run.uses_steps else None
         return f"{self.id}:{scope.step.removeprefix(scope.prefix)}{scope.turns}" if scope and scope.step else None
 
-    def used(self, **amounts: float) -> None:
+    def used(self, **amounts: float | None) -> None:
         """Reports what the running step has used, as in `current_job().used(tokens=reply.tokens)`.
 
         The amounts replace the estimates of `with_cost`, and those of several calls are added. A refund lets waiting
-        steps run earlier. Without a call, the estimates count.
+        steps run earlier. Without a call, or with `None`, the estimate counts.
         """
         used(amounts)
 

@@ -94,10 +94,12 @@ def correct(steps: Steps, scope: Scope) -> None:
         persist(steps.job, functools.partial(steps.flows.correct, steps.job, paid.id, dict(paid.used)))
 
 
-def used(amounts: dict[str, float]) -> None:
+def used(amounts: dict[str, float | None]) -> None:
     if (paid := current_draw()) is None:
-        raise RuntimeError("call used inside the function of a step that has a cost; see with_cost")
+        raise RuntimeError("call used inside the function of a step that has a cost, or in a copy of its context")
     if unknown := amounts.keys() - paid.cost.amounts.keys():
         raise TypeError(f"the cost of the step has no unit {min(unknown)}; give it an estimate, which may be 0")
-    for unit, amount in checked_amounts(amounts).items():
+    # A provider may omit the figure, which must not fail a call that has been paid for.
+    known = {unit: amount for unit, amount in amounts.items() if amount is not None}
+    for unit, amount in (checked_amounts(known) if known else {}).items():
         paid.used[unit] = paid.used.get(unit, 0) + amount

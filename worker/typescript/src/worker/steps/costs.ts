@@ -1,6 +1,6 @@
 // Draws the cost of a step before its function is called, and corrects it afterwards.
 
-import { type Amounts, checkedAmounts, type Cost } from "../../client/budget.js";
+import { type Amounts, checkedAmounts, type Cost, type UsedAmounts } from "../../client/budget.js";
 import { hasCode } from "../../common.js";
 import type { Operation, Place } from "./place.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
@@ -45,12 +45,15 @@ export async function draw(run: StepRun, { name }: Operation, cost: Cost): Promi
 }
 
 /** Implements `JobContext.used`. */
-export function addUsed(place: Place | undefined, amounts: Amounts): void {
+export function addUsed(place: Place | undefined, amounts: UsedAmounts): void {
   // Only the outermost step can have a cost.
   while (place?.inside?.inside) place = place.inside;
   const [cost, stepTry] = [place?.inside?.cost, place?.stepTry];
   if (!cost || !stepTry) throw new TypeError("call used() inside the function of a step that has the option cost");
-  const entries = Object.entries(checkedAmounts(amounts));
+  // A provider may omit the figure, which must not fail a call that has been paid for.
+  const known = Object.entries(amounts).filter(([, amount]) => amount !== undefined && amount !== null);
+  if (known.length === 0 && Object.keys(amounts).length > 0) return;
+  const entries = Object.entries(checkedAmounts(Object.fromEntries(known) as Amounts));
   const [unknown] = entries.find(([unit]) => !Object.hasOwn(cost.amounts, unit)) ?? [];
   if (unknown !== undefined)
     throw new TypeError(`the cost of the step has no unit ${unknown}; give it an estimate, which may be 0`);
