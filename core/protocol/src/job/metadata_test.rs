@@ -78,6 +78,7 @@ fn released_count(headers: &Headers) -> (usize, usize) {
         ("output", 64),
         ("progress", HEADERS_BYTES_MAX),
         ("woken-by", STEP_NAME_BYTES_MAX),
+        ("position", 20),
         ("step-order", 1),
         ("late-calls", HEADERS_BYTES_MAX),
         ("cancelled-at", 20),
