@@ -210,7 +210,7 @@ def test_digests_compare_only_their_common_parts(first, second, agree):
 
 def test_digest_is_bounded_and_agrees_with_a_stored_one_without_pairs():
     digest = digest_of([OutgoingJob("a", {f"field-{n}": n for n in range(500)})], "")
-    assert (len(digest), digests_agree("0" * 64, digest), digests_agree(None, digest)) == (1_023, True, True)
+    assert (len(digest), digests_agree("0" * 64, digest), digests_agree(None, digest)) == (1_039, True, True)
 
 
 def test_order_of_keys_is_no_change_of_the_children(runner, rows):

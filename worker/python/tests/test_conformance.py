@@ -11,7 +11,7 @@ from conformance.scenarios import milliseconds, parse, read_scenarios
 from proxy import Proxy
 from support import DEADLINE, ServerProcess, running_worker, until
 
-from windlass_queue import Windlass, WindlassError
+from windlass_queue import Unique, Windlass, WindlassError
 
 
 class Mismatch(AssertionError):
@@ -35,8 +35,10 @@ class Script:
         self.scenario, self.caplog, self.queue = scenario, caplog, uuid.uuid4().hex
         self.url, self.second_queue = url, f"{self.queue}-second"
         self.app = self.producer()
-        self.program = Program(self.app, self.queue, scenario.data["handler"], form == "async")
-        self.handle = self.program.main.using(**scenario.data.get("job", {})).enqueue()
+        data, self.options = scenario.data, dict(scenario.data.get("job", {}))
+        self.program = Program(self.app, self.queue, data["handler"], data.get("on_failure"), form == "async")
+        unique = {"unique": Unique(key=self.options["unique"])} if "unique" in self.options else {}
+        self.handle = self.program.main.using(**self.options | unique).enqueue()
 
     def producer(self):
         return Windlass(self.url, timeout=DEADLINE)
@@ -69,12 +71,13 @@ class Script:
             case _:
                 key = {"idempotency_key": options["key"]} if "key" in options else {}
                 key |= {"turn": options["turn"]} if "turn" in options else {}
+                handle = self.program.main.by_key(self.options["unique"]) if options.get("by_key") else handle
                 try:
                     is_new = asyncio.run(self.program.call(handle, operation, *arguments, **key))
                     answer = "duplicate" if is_new is False else "accepted"
                 except WindlassError as error:
-                    answer = f"{error.code}: {error}"
-                expect_text(incident, answer, options.get("answer", "accepted"))
+                    answer = error.reason if "reason" in options else f"{error.code}: {error}"
+                expect_text(incident, answer, options.get("reason", options.get("answer", "accepted")))
 
     def enqueue(self, kind, payload, key):
         job = self.producer().job(kind=kind, queue=self.second_queue)(lambda value: value)
@@ -96,6 +99,8 @@ class Script:
             expect(incident, handle.output(), options["output"])
         if "progress" in options:
             expect(incident, status.last_progress and status.last_progress.percent, options["progress"])
+        if "waiting_for" in options:
+            expect(incident, sorted(f"{it.type} {it.name}" for it in status.waiting_for), options["waiting_for"])
         if "dead_jobs" in options:
             expect(incident, len([*self.app.list_jobs(queue=self.queue, state="dead")]), options["dead_jobs"])
         if options.get("quiet"):
@@ -164,7 +169,8 @@ class ServerScript(Script):
         self.app.pause(self.queue)
 
     def is_idle(self):
-        jobs = self.server.jobs(self.queue) if self.scenario.uses("run_all") else [self.server.job(self.handle)]
+        has_others = self.scenario.uses("run_all") or "on_failure" in self.scenario.data
+        jobs = self.server.jobs(self.queue) if has_others else [self.server.job(self.handle)]
         return all(job["state"] not in ("ready", "running") for job in jobs)
 
     def is_settled(self):

@@ -19,13 +19,15 @@ Save this as `app.py`, and run its jobs with `windlass-worker app:jobs`.
 |---|---|
 | connect, and declare jobs | `Windlass`, `Windlass.job`, `Windlass.many` |
 | enqueue a job | `Enqueueable.enqueue`, `Enqueueable.using`, `Options`, `Unique`, `Windlass.enqueue_many` |
-| await, change or cancel a job | `Handle`, `Enqueueable.find`, `Windlass.list_jobs` |
+| await, change or cancel jobs | `Handle`, `Enqueueable.find`, `Windlass.list_jobs`, `Windlass.cancel_jobs` |
+| send a signal | `Signal`, `Handle.signal`, `Enqueueable.by_key`, `Enqueueable.by_idempotency_key` |
+| react to a failure | `Enqueueable.on_failure`, `Job.on_cancel`, `ChildFailed` |
 | write a handler, with steps and signals | `current_job`, `Job`, `Retry`, `Dead`, `Snooze`, `Throttle` |
 | show a job's output and progress live | `Job.emit`, `Job.progress`, `Handle.follow`, `Handle.sse` |
 | build a workflow | `Windlass.workflow`, `Windlass.chain`, `Workflow`, `WorkflowHandle` |
 | publish and read messages | `Windlass.publish`, `Windlass.subscribe`, `Stream` |
 | declare schedules and limits | `Windlass.schedule`, `Windlass.limit`, `Windlass.retain`, `Windlass.apply` |
-| store a schedule at run time | `Windlass.put_schedule`, `Windlass.delete_schedule` |
+| manage schedules at run time | `Windlass.put_schedule`, `Windlass.schedules`, `Windlass.trigger_schedule` |
 | handle errors | `WindlassError` and its subclasses |
 | test an application | `windlass_queue.testing` |
 | use Django | `windlass_queue.django` |
@@ -44,16 +46,22 @@ from typing import TYPE_CHECKING, Any, Final
 from . import _quantities
 from ._app import Windlass
 from ._client import stream as _stream
+from ._client import waiting as _waiting
 from ._client.erasure import Erasure
 from ._client.events import DiscardEvent, DroppedEvent, EndEvent, Event, LogEvent, OutputEvent, ProgressEvent
 from ._client.handle import Attempt, Handle, Progress, Published, PublishedMany, Status, Step
 from ._client.job_type import Enqueueable, JobType, ManyJobType
+from ._client.key_handle import KeyHandle
+from ._client.schedules import Schedule
 from ._client.search import ListedJob
 from ._client.stream import Stream, StreamConsumer, StreamStatus
 from ._client.stream_reader import StreamMessage
+from ._client.waiting import BudgetWait, ChildrenWait, SignalWait, SleepWait, StepRetryWait
 from ._core.budgets import Budget, Cost
+from ._core.ended import EndedJob
 from ._core.options import Options, OutgoingJob, Unique
 from ._errors import (
+    ChildFailed,
     Dead,
     JobFailed,
     QueueFull,
@@ -71,6 +79,7 @@ from ._errors import (
 )
 from ._transactions.outbox import Row
 from ._transport.connection import VERSION
+from ._values.signals import Signal
 from ._values.stored import TimedOut
 from ._workflows.handle import NodeStatus, WorkflowHandle, WorkflowStatus
 from ._workflows.nodes import Batch, BatchCounts, Node
@@ -79,12 +88,12 @@ from ._workflows.workflow import Workflow
 # These names are imported at first use, so that a program that only enqueues loads neither the worker nor the steps.
 if TYPE_CHECKING:
     from ._execution import AttemptLogHandler, Job, current_job, current_jobs
-    from ._steps import Signal, with_cost, with_timeout
+    from ._steps import with_cost, with_timeout
     from ._worker.worker import Worker
 else:
     _MODULE_OF = {
         **dict.fromkeys(["AttemptLogHandler", "Job", "current_job", "current_jobs"], "._execution"),
-        **dict.fromkeys(["Signal", "with_cost", "with_timeout"], "._steps"),
+        **dict.fromkeys(["with_cost", "with_timeout"], "._steps"),
         "Worker": "._worker.worker",
     }
 
@@ -106,6 +115,9 @@ StreamStart = _stream.StreamStart
 text such as `"2h"` or `"2030-01-31T09:30:00Z"`.
 """
 
+WaitingFor = _waiting.WaitingFor
+"""An entry of `Status.waiting_for`. Each has a `name`, and a `type` such as `"signal"`. Times are in UTC."""
+
 TIMED_OUT: Final = TimedOut.TIMED_OUT
 """The result of `Job.wait_for`, `Job.wait_for_first` and `Job.receive` at a timeout. It is false in a condition."""
 
@@ -121,7 +133,15 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "OutgoingJob",
     "Row",
     "Handle",
+    "KeyHandle",
     "Status",
+    "WaitingFor",
+    "SignalWait",
+    "SleepWait",
+    "StepRetryWait",
+    "ChildrenWait",
+    "BudgetWait",
+    "EndedJob",
     "Progress",
     "Attempt",
     "Event",
@@ -132,6 +152,7 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "DroppedEvent",
     "EndEvent",
     "ListedJob",
+    "Schedule",
     "Erasure",
     "current_job",
     "current_jobs",
@@ -144,6 +165,7 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "Snooze",
     "Throttle",
     "StepFailed",
+    "ChildFailed",
     "Step",
     "ValueNotSaved",
     "with_timeout",

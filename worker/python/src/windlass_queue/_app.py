@@ -15,6 +15,7 @@ from ._client import (
     AfterEnqueue,
     Backend,
     BeforeEnqueue,
+    BulkAct,
     Enqueueable,
     Erasure,
     ForeignTask,
@@ -26,6 +27,7 @@ from ._client import (
     ManyJobType,
     Published,
     PublishedMany,
+    Schedule,
     Search,
     SearchOptions,
     Server,
@@ -40,6 +42,7 @@ from ._client import (
     open_backend,
     redirected,
     save_backup,
+    schedule_of,
     status_of,
 )
 from ._core import (
@@ -72,6 +75,7 @@ from ._declarations import (
     Registry,
     Retention,
     Timing,
+    hook_handler,
     limit_request,
     prune_schedules,
     schedule_name,
@@ -80,7 +84,7 @@ from ._errors import ignoring
 from ._quantities import Duration, names, seconds
 from ._transactions import Row, wait_for_inserts
 from ._transport import Secret, Settings, segment
-from ._values import ManySignature, MessageSignature, Signature, codec_for
+from ._values import Arguments, ManySignature, MessageSignature, Signature, codec_for
 from ._workflows import Link, Workflow, WorkflowHandle
 
 if TYPE_CHECKING:
@@ -413,6 +417,19 @@ class Windlass(CeleryHints):
         declared.aliases = kinds[1:]
         self._handlers.add(_handler(function, signature, kinds, declared.queue, many=many, isolate=isolate))
         return declared
+
+    def _declare_hook(
+        self,
+        kinds: Sequence[str],
+        queue: str,
+        function: Callable[..., Any],
+        decode: Callable[[Any], Arguments],
+        check: Callable[[], object] | None = None,
+    ) -> None:
+        if kinds[0] in self._declarations.hooks:
+            raise ValueError(f"{kinds[0]} already has a failure hook; do all the work in one function")
+        self._handlers.add(hook_handler(kinds, queue, function, decode, check))
+        self._declarations.hooks |= dict.fromkeys(kinds, queue)
 
     def subscribe(
         self,
@@ -766,7 +783,7 @@ class Windlass(CeleryHints):
         return Worker([self], options)
 
     def apply(self, *, prune: bool = False) -> list[str]:
-        """Stores the declared subscriptions, schedules, limits, budgets and retention, and describes each.
+        """Stores the declared subscriptions, schedules, limits, budgets, retention and failure hooks, and describes each.
 
         All except subscriptions need an operator's token. `windlass-worker app:jobs --apply` does the same.
 
@@ -833,6 +850,33 @@ class Windlass(CeleryHints):
 
     acount_jobs = async_form(count_jobs)
 
+    def cancel_jobs(self, **search: Unpack[SearchOptions]) -> int:
+        """Cancels the jobs that `list_jobs` would yield and that have not ended, and returns their number.
+
+        It needs an operator's token, and raises `ValueError` without any argument. It waits for the end of the server's
+        bulk operation, which is not atomic. If that fails or is cancelled, the error has the code `incomplete`.
+        """
+        return self._change_jobs("cancel", search)
+
+    acancel_jobs = async_form(cancel_jobs)
+
+    def retry_jobs(self, **search: Unpack[SearchOptions]) -> int:
+        """Like `cancel_jobs`, but retries the jobs. It takes only dead ones, unless you name another state."""
+        return self._change_jobs("retry", search)
+
+    aretry_jobs = async_form(retry_jobs)
+
+    def delete_jobs(self, **search: Unpack[SearchOptions]) -> int:
+        """Like `cancel_jobs`, but deletes the jobs that are not running."""
+        return self._change_jobs("delete", search)
+
+    adelete_jobs = async_form(delete_jobs)
+
+    def _change_jobs(self, act: BulkAct, options: Mapping[str, Any]) -> int:
+        if (search := Search.parse(options)).is_empty():
+            raise ValueError(f"{act}_jobs needs a queue, state, kind or filter, so that it does not {act} all jobs")
+        return self._backend.change_all(search, act)
+
     def pause(self, queue: str) -> None:
         """Starts no more jobs of a queue until `resume`. It still takes new jobs, and running ones continue.
 
@@ -848,15 +892,38 @@ class Windlass(CeleryHints):
 
     aresume = async_form(resume)
 
+    def schedules(self) -> list[Schedule]:
+        """Lists the stored schedules, including those of other applications."""
+        return [schedule_of(view) for view in self._servers()[0].request("GET", "/schedules")]
+
+    aschedules = async_form(schedules)
+
+    def pause_schedule(self, name: str) -> None:
+        """Stops the firings of a schedule until `resume_schedule`. It needs an operator's token."""
+        self._servers()[0].request("POST", f"{_schedule_path(name)}/pause")
+
+    apause_schedule = async_form(pause_schedule)
+
+    def resume_schedule(self, name: str) -> None:
+        """Ends the pause of a schedule, and skips the times that it has missed. It needs an operator's token."""
+        self._servers()[0].request("POST", f"{_schedule_path(name)}/resume")
+
+    aresume_schedule = async_form(resume_schedule)
+
+    def trigger_schedule(self, name: str) -> str:
+        """Fires a schedule now, and returns the id of its job or workflow. It needs an operator's token."""
+        return str(self._servers()[0].request_once("POST", f"{_schedule_path(name)}/trigger")["id"])
+
+    atrigger_schedule = async_form(trigger_schedule)
+
     def delete_schedule(self, name: str) -> bool:
         """Deletes a stored schedule, and returns whether it existed. It needs an operator's token.
 
         If the application still declares the schedule, the next worker that starts stores it again. The request is not
         resent once it may have reached the server.
         """
-        path = f"/schedules/{segment(schedule_name(name))}"
         with ignoring("not_found"):
-            self._servers()[0].request_once("DELETE", path)
+            self._servers()[0].request_once("DELETE", _schedule_path(name))
             return True
         return False
 
@@ -923,6 +990,10 @@ def _messages(
             raise TypeError("a message must be (topic, payload) or (topic, payload, options)")
         own = message[2] if len(message) == 3 else {}
         yield _message(app, message[0], message[1], {**options, **own})
+
+
+def _schedule_path(name: str) -> str:
+    return f"/schedules/{segment(schedule_name(name))}"
 
 
 def _namespaces(settings: Callable[[], Settings], spread: list[str] | None) -> list[str]:

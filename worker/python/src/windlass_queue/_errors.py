@@ -4,7 +4,7 @@ import calendar
 import copy
 import time
 from email.utils import parsedate_tz
-from typing import Any
+from typing import Any, Literal
 
 from ._classification import PROXY_CODES, classify
 from ._quantities import Duration, milliseconds
@@ -16,7 +16,8 @@ class WindlassError(Exception):
     `code` is stable across versions, and the manual's page on the HTTP API lists the server's codes. `status` is the
     HTTP status, or 0 without a response.
 
-    - `reason` is the code, or a more precise cause such as `database_unavailable`.
+    - `reason` is the code, or a more precise cause such as `database_unavailable`. For a signal that its job will
+      never read, it is `ended`, `timed_out` or `cancelled`.
     - `effect` is `"none"` if the request has changed nothing, or else `"unknown"`.
     - `retry` says when another try may succeed: `"soon"`, `"after_outage"`, `"after_room"` or `"never"`.
     """
@@ -41,7 +42,7 @@ class Unreachable(WindlassError):
     `idempotency_key`.
 
     Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets of steps
-    and waits, and the deletion of a workflow, stream or consumer.
+    and waits, changes by filter, `trigger_schedule`, and the deletion of a job, workflow, stream or consumer.
     """
 
 
@@ -148,6 +149,28 @@ class StepFailed(Dead):
     def __init__(self, detail: str, name: str = "", error: str = "") -> None:
         super().__init__(detail)
         self.name, self.error = name, error
+
+
+class ChildFailed(WorkflowFailed, Dead):
+    """The jobs of a `Job.run_all` have no results. Unless the handler catches this, the job is dead.
+
+    Every later run raises it too, until `Handle.reset_wait` lets the jobs run again.
+    """
+
+    def __init__(
+        self,
+        detail: str,
+        cause: Literal["dead", "cancelled", "deadline"] = "cancelled",
+        job_id: str | None = None,
+        error: str = "",
+    ) -> None:
+        super().__init__(detail, "dead" if cause == "dead" else "cancelled", error)
+        self.cause = cause
+        """`dead` or `cancelled`, or `deadline` after the `timeout`."""
+        self.job_id = job_id
+        """With `on="first_failure"`, the id of the child that has failed first. Otherwise it is `None`."""
+        self.error = error
+        """The error of a dead child, or else a description of the cause."""
 
 
 class ValueNotSaved(Dead):

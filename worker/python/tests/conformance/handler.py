@@ -10,6 +10,7 @@ from datetime import timedelta
 from windlass_queue import (
     TIMED_OUT,
     Budget,
+    ChildFailed,
     Dead,
     Retry,
     Signal,
@@ -33,7 +34,7 @@ class Error(Exception):
 class Program:
     """The job types of a scenario, and the state that outlasts their runs."""
 
-    def __init__(self, app, queue, handler, is_async):
+    def __init__(self, app, queue, handler, hook, is_async):
         self.is_async, self.version, self.runs, self.is_holding, self.child_id = is_async, 1, 0, False, None
         self.ledger, self.counts = [], collections.Counter()
 
@@ -50,6 +51,13 @@ class Program:
 
         self.main = app.job(kind="main", queue=queue)(main if is_async else lambda: finish(main()))
         self.child = app.job(kind="child", queue=queue)(child if is_async else lambda code: finish(child(code)))
+
+        async def on_failure():
+            self.runs += 1
+            return await Scope(self).sequence(hook)
+
+        if hook is not None:
+            self.main.on_failure(on_failure if is_async else lambda: finish(on_failure()))
 
     async def call(self, target, method, *arguments, **options):
         """Calls the async or the blocking form of a method, so that one interpreter tests both."""
@@ -134,6 +142,8 @@ class Scope:
                     return await self.evaluate(body[0])
                 except Exception as error:  # noqa: BLE001  A suspension must pass through such a handler.
                     return await Scope(self.program, self.turns, error).sequence(body[1:])
+            case "error" if isinstance(self.error, ChildFailed):
+                return self.error.cause + (" child" if self.error.job_id else "")
             case "error":
                 text = "unsaved" if isinstance(self.error, ValueNotSaved) else self.error.error
                 return f"{self.error.name}: {text}"
@@ -143,7 +153,9 @@ class Scope:
                 raise {"throw": Error, "dead": Dead, "snooze": Snooze, "throttle": Throttle}[operation](*arguments)
             case "retry_after":
                 raise Retry(after=arguments[0])
-            case "attempt" | "throttles" | "turn":
+            case "ended":
+                return current_job().ended.state
+            case "attempt" | "throttles" | "turn" | "group":
                 return getattr(current_job(), operation)
             case "step_key":
                 return current_job().step_key.replace(current_job().id, "ID")
@@ -225,7 +237,8 @@ class Scope:
                 assert first is TIMED_OUT or isinstance(first, Signal)
                 return "timeout" if first is TIMED_OUT else f"{first.name}={text_of(first.value)}"
             case "run_all":
-                child = self.program.child.using(**{key: options[key] for key in options.keys() & {"idempotency_key"}})
-                children = [child.job(json.dumps(code)) for code in body]
-                return await self.call(operation, name, children, on=options.get("on", "success"))
+                own = {key: options[key] or None for key in options.keys() & {"idempotency_key", "group"}}
+                children = [self.program.child.using(**own).job(json.dumps(code)) for code in body]
+                waiting = {key: options[key] for key in options.keys() & {"on", "timeout"}}
+                return await self.call(operation, name, children, **waiting)
         raise ValueError(f"unknown instruction {operation}")

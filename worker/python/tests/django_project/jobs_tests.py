@@ -235,7 +235,7 @@ def test_worker_takes_the_flags_of_windlass_worker():
         command = [sys.executable, "manage.py", "windlass_worker", *flags]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert run("--apply").stdout == "stored the subscription of the queue billing\n"
+    assert run("--apply").stdout.splitlines()[0] == "stored the subscription of the queue billing"
     refused = run("--processes", "0")
     assert (refused.returncode, "--processes must be" in refused.stderr) == (2, True)
 

@@ -49,6 +49,14 @@ def test_handle_follows_and_cancels_a_task(either):
     assert [event.state for event in cancelled.follow()] == ["cancelled"]
 
 
+def test_failure_hook_gets_the_arguments_of_its_task(either):
+    tasks.released.clear()
+    handle_of(tasks.reserve, tasks.reserve.enqueue(1, note="a").id).cancel()
+    tasks.reserve.using(queue_name="mail").enqueue(2, note="b")
+    either.run_all(raise_errors=False)
+    assert sorted(tasks.released) == [(1, "a", "cancelled"), (2, "b", "dead")]
+
+
 def test_task_is_not_sent_after_a_rollback(outbox, worker):
     with transaction.atomic():
         rolled_back = tasks.add.enqueue(1)

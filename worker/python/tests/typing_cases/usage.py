@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from typing_extensions import assert_type
 
-from windlass_queue import TIMED_OUT, BatchCounts, Dead, Handle, JobType, Windlass, current_job
+from windlass_queue import TIMED_OUT, BatchCounts, Dead, Handle, JobType, Signal, TimedOut, Windlass, current_job
 
 jobs = Windlass()
 
@@ -99,6 +99,19 @@ async def steps() -> None:
     job.step("i", add, "one")  # wrong: arg-type
     job.wait_for("j", Doc, timeout=1).text.upper()  # wrong: union-attr
     job.asleep("k", 1)  # wrong: unused-coroutine
+
+
+async def signals() -> None:
+    job, edited = current_job(), Signal("edited", Doc)
+    assert_type(job.wait_for(edited), Doc)
+    assert_type(await job.areceive(edited, timeout=1), Doc | TimedOut)
+    assert_type(job.run_all("a", [add.job(1)], on="first_failure", timeout="1h"), list[int])
+    job.wait_for_first("b", [edited, Signal("count", int), "plain"])
+    add.by_key("a").signal(edited, Doc("a"))
+    add.by_key("a").signal("plain", 1)
+    add.handle("a").signal("plain")
+    add.by_key("a").signal(edited, "a")  # wrong: misc
+    await add.by_idempotency_key("a").asend(edited, 1)  # wrong: misc
 
 
 def incorrect() -> None:

@@ -19,6 +19,8 @@ from .._core import (
     in_thread,
     is_plain_queue,
     undeclared_queue,
+    with_member,
+    without_none,
 )
 from .._errors import WindlassError, ignoring
 from .._transactions import ADVICE, CustomTransaction, ainsert, insert, inserting, warn_about
@@ -26,7 +28,7 @@ from .._transport import Connection, Repeatable, aoutlast, outlast, query, segme
 from .flows import ServerFlows
 from .following import Feed, Followers
 from .merger import Entry, Merger, post_jobs
-from .search import Search
+from .search import BulkAct, Search
 from .watcher import Watcher
 
 #: The timeout of a request that is not repeated, in seconds.
@@ -111,12 +113,16 @@ class Backend(Protocol):
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None: ...
 
+    def delete(self, id: str, queue: str) -> None: ...
+
     def purge(self, queue: str, all: bool) -> int: ...
 
     def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
         """Yields the matching jobs as the HTTP API shows them. Each page takes one request, and may be empty."""
 
     def count(self, search: Search) -> int: ...
+
+    def change_all(self, search: Search, act: BulkAct) -> int: ...
 
     def set_paused(self, queue: str, is_paused: bool) -> None: ...
 
@@ -125,6 +131,9 @@ class Backend(Protocol):
 
     def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         """Like `signal`, for the next signal of a series. Returns `False` if the idempotency key was used."""
+
+    def signal_holder(self, lookup: dict[str, Any], signal: OutgoingSignal, append: bool) -> bool:
+        """Like `signal` or `append`, for the job that `find` would return."""
 
     def steps(self, id: str, queue: str) -> list[dict[str, Any]]: ...
 
@@ -278,6 +287,9 @@ class Server(Connection):
         options = query(queue=queue, reset_attempts="true" if reset_attempts else None)
         self.request_once("POST", f"/jobs/{segment(id)}/retry{options}")
 
+    def delete(self, id: str, queue: str) -> None:
+        self.request_once("DELETE", f"/jobs/{segment(id)}{query(queue=queue)}")
+
     def purge(self, queue: str, all: bool) -> int:
         return int(
             self.request_once("POST", f"/queues/{segment(queue)}/purge", {"all": all}, wait=_PURGE_WAIT)["count"]
@@ -289,6 +301,9 @@ class Server(Connection):
     def count(self, search: Search) -> int:
         return search.count(self)
 
+    def change_all(self, search: Search, act: BulkAct) -> int:
+        return search.change(self, act)
+
     def set_paused(self, queue: str, is_paused: bool) -> None:
         self.request("POST", f"/queues/{segment(queue)}/{'pause' if is_paused else 'resume'}")
 
@@ -298,6 +313,11 @@ class Server(Connection):
     def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         path = f"/jobs/{segment(id)}/series/{segment(signal.name)}{query(queue=queue)}"
         return not ServerFlows(self).repeat("POST", path, Repeatable(signal.data), signal.key)["duplicate"]
+
+    def signal_holder(self, lookup: dict[str, Any], signal: OutgoingSignal, append: bool) -> bool:
+        body = lookup | without_none({"name": signal.name, "append": append, "turn": signal.turn})
+        data = with_member(body, b"value", signal.data)
+        return not ServerFlows(self).repeat("POST", "/jobs/signal", data, signal.key)["duplicate"]
 
     def steps(self, id: str, queue: str) -> list[dict[str, Any]]:
         return ServerFlows(self).pages(f"/jobs/{segment(id)}/steps", "steps", queue=queue)

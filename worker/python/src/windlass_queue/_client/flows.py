@@ -82,6 +82,9 @@ class ServerFlows:
     def close(self, name: str, node: str) -> int:
         return int(self.repeat("POST", f"{_path(name, node)}/close")["count"])
 
+    def cancel_children(self, job: Leased, step: str) -> None:
+        self._server.request("POST", f"/jobs/{job.id}/children/{segment(step)}/cancel", {"lease": job.lease})
+
     def emit(self, job: Leased, event: bytes | None) -> None:
         self.output.add(job, event)
 

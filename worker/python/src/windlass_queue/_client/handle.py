@@ -10,10 +10,13 @@ from typing import Any, ClassVar, Generic, TypeVar
 from typing_extensions import Self, Unpack
 
 from .._core import (
+    GROUP_HEADER,
     CeleryHints,
     Changes,
+    EndedJob,
     OutgoingJob,
     async_form,
+    ended_job,
     in_thread,
     log,
     must_be_awaited,
@@ -25,11 +28,12 @@ from .._errors import JobFailed, ResultGone, WindlassError, ignoring
 from .._quantities import Duration, time_of
 from .._transactions import framework, note_change
 from .._transport import PAUSE_MAX, UNREADABLE_RESULT, Retries
-from .._values import check_name, check_series_name, encode_signal
+from .._values import Signal, check_name, encode_for_series, encode_signal
 from .backend import Backend
 from .events import DiscardEvent, DroppedEvent, Event, OutputEvent, typed
 from .following import KEEP_ALIVE, Reader, as_sse
 from .polling import Polling, View, describe_state, gone
+from .waiting import WaitingFor, waits_of
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -101,6 +105,12 @@ class Status:
     """The job's group, or `None`."""
     attempts: Sequence[Attempt] = dataclasses.field(default=(), compare=False, repr=False)
     """The runs that the job's history lists, oldest first."""
+    waiting_for: Sequence[WaitingFor] = dataclasses.field(default=(), compare=False, repr=False)
+    """The waits at which the job is suspended. The first that ends makes it ready."""
+    hook: str | None = dataclasses.field(default=None, compare=False, repr=False)
+    """The id of the latest job that `Enqueueable.on_failure` has started for this one, or `None`."""
+    ended: EndedJob | None = dataclasses.field(default=None, compare=False, repr=False)
+    """If this job is a failure hook, the job that has ended. Otherwise it is `None`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -198,11 +208,14 @@ class Handle(CeleryHints, Generic[R_co]):
             job["reason"],
             Progress(last["percent"], last["message"], last.get("data")) if last else None,
             job.get("payload"),
-            job.get("group") or dict(job.get("headers", ())).get("windlass-group"),
+            job.get("group") or dict(job.get("headers", ())).get(GROUP_HEADER) or None,
             [
                 Attempt(it["worker"], time_of(it["started_at"]), it["outcome"], it["error"])
                 for it in job.get("attempts", ())
             ],
+            waits_of(job.get("waiting_for", ())),
+            job.get("hook"),
+            ended_job(job.get("ended")),
         )
 
     astatus = async_form(status)
@@ -267,10 +280,19 @@ class Handle(CeleryHints, Generic[R_co]):
     acancel = async_form(cancel)
 
     def terminate(self) -> None:
-        """Like `cancel`, but skips or stops the compensation of a job that has called `on_cancel`."""
+        """Like `cancel`, but skips or stops the compensation of `on_cancel`, and starts no failure hook."""
         self._change(self._backend.terminate)
 
     aterminate = async_form(terminate)
+
+    def delete(self) -> None:
+        """Deletes the job with its steps and history, and starts no failure hook. It needs an operator's token.
+
+        The error for a running job has the code `conflict`.
+        """
+        self._change(self._backend.delete)
+
+    adelete = async_form(delete)
 
     def update(self, **changes: Unpack[Changes]) -> None:
         """Changes a waiting or dead job, which keeps its steps and the options that are not given.
@@ -305,12 +327,21 @@ class Handle(CeleryHints, Generic[R_co]):
     aretry = async_form(retry)
 
     def signal(
-        self, name: str, value: object = None, *, idempotency_key: str | None = None, turn: str | None = None
+        self,
+        name: str | Signal[T],
+        value: T | None = None,
+        *,
+        idempotency_key: str | None = None,
+        turn: str | None = None,
     ) -> bool:
         """Sends a value to the job's `wait_for(name)`. It is kept if the job does not wait yet.
 
-        Returns `False` if the job already had this signal, whose first value stays. After the timeout of `wait_for` or
-        the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
+        `name` may be a `Signal`, whose type the value must have. Returns `False` if the job already had this signal,
+        whose first value stays. For a day that also holds after the job's end, for the same `idempotency_key` or,
+        without one, the same value.
+
+        If the job will never read the signal, the error has the code `conflict`, and its `reason` is `ended`,
+        `timed_out` or `cancelled`. A signal that is late for `wait_for_first` is kept.
 
         A repeated request, or another call with the same `idempotency_key`, never reaches a later turn of a loop. With
         `turn`, a value of `Job.turn`, the error is `conflict` unless the job is in that turn.
@@ -319,14 +350,13 @@ class Handle(CeleryHints, Generic[R_co]):
 
     asignal = async_form(signal)
 
-    def send(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> bool:
+    def send(self, name: str | Signal[T], value: T | None = None, *, idempotency_key: str | None = None) -> bool:
         """Appends a value to the series that the job reads with `receive(name)`.
 
-        Returns `False` if the series already had a value with this `idempotency_key`. After the job's end, the error
-        has the code `conflict`.
+        Returns `False` if the series already had a value with this `idempotency_key`. The errors are those of
+        `signal`.
         """
-        check_series_name(name)
-        is_new = self._change(self._backend.append, encode_signal(name, value, self._strict, idempotency_key))
+        is_new = self._change(self._backend.append, encode_for_series(name, value, self._strict, idempotency_key))
         # The server can know a random key only from an earlier try of this same request.
         return is_new or idempotency_key is None
 

@@ -26,17 +26,18 @@ from .._core import (
     refuse_tx,
     refuse_unknown,
 )
-from .._errors import WindlassError
 from .._quantities import names
 from .._transactions import Row, framework, wait_for_inserts
-from .._values import Encoded, MessageSignature, Signature
+from .._values import Encoded, MessageSignature, Signature, hook_signature
 from .backend import Receipt
 from .client import Client
 from .handle import Handle
+from .key_handle import KeyHandle, still_in_outbox
 from .submission import Submission, Template
 
 P = ParamSpec("P")
 Item = TypeVar("Item")
+F = TypeVar("F", bound=Callable[..., Any])
 #: The result of a job.
 R = TypeVar("R")
 #: The value that a direct call returns. It is a coroutine for an `async def`.
@@ -88,6 +89,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     def _set_options(self, options: Mapping[str, Any]) -> None:
         self._options, self._normalized = options, normalized_paths(options)
         self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
+        self._declines_group = options.get("group", "") is None
         # Report a wrong value where it was written, and not at the first enqueue.
         job = self._job_with(None)
         job.queue = self.queue
@@ -135,6 +137,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
             decode_result=decode,
             aliases=self.aliases,
             _origin=origin,
+            _declines_group=self._declines_group,
             _unset=unset,
             _randomised=randomised,
             **self._options,
@@ -185,6 +188,58 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """
         return self._handle(str(id).strip())._anywhere()
 
+    def by_idempotency_key(self, key: str) -> Handle[R]:
+        """Returns the handle of the job that was enqueued in this queue with this key. It sends no request."""
+        if key is None:
+            raise TypeError("the idempotency key must not be None")
+        return self.handle(OutgoingJob(self.kind, None, queue=self.queue, idempotency_key=key)._choose_id())
+
+    def by_key(self, *key: object) -> KeyHandle:
+        """Returns a `KeyHandle`, which signals the job that holds a unique key. It sends no request.
+
+        `key` is the text of `Unique(key=...)`. If the job type has `Unique(by=[...])`, pass the value of each of those
+        parameters instead, as in `reindex.by_key(7)`. Any other unique key that is computed from the payload raises
+        `TypeError`; use `find` for it.
+        """
+        unique, parameters = self._options.get("unique"), self._signature.parameters.keys()
+        by = names(unique.by) if unique else []
+        if unique == Unique() or (by and (isinstance(self._signature, MessageSignature) or not {*by} <= parameters)):
+            problem = f"the unique key of {self.kind} is computed from the payload, and not from single parameters"
+            raise TypeError(f"{problem}; use find(...), or enqueue the job with Unique(key=...)")
+        if len(key) != max(len(by), 1):
+            raise TypeError(
+                f"by_key of {self.kind} takes {', '.join(by) or 'the unique key'}, but got {len(key)} values"
+            )
+        if not (unique and by):
+            return KeyHandle(self.app, self._lookup_by_key(key[0], "by_key"))
+        encoded = self._signature.encode_part(dict(zip(by, key, strict=True)), parameters - {*by}, self._normalized)
+        return KeyHandle(self.app, self._lookup_with(unique, encoded, "by_key"))
+
+    def on_failure(self, function: F, /) -> F:
+        """Declares a function that runs as a job whenever a job of this type becomes dead, cancelled or expired.
+
+        ```python
+        from windlass_queue import current_job
+
+        @send_receipt.on_failure
+        def report_missing_receipt(order: int) -> None:
+            print(order, current_job().ended)
+        ```
+
+        The *hook* has the kind `KIND.failed`, and is in the job's queue. It has steps, the default attempts and no
+        group. It runs after a compensation, and also for a job that has never started. `terminate` and `delete` start
+        no hook. It applies once a worker has started or `Windlass.apply` has run.
+
+        The function may take any of the job's parameters, with its own annotations, and only those are validated. A
+        hook that must also run for an invalid payload takes none, and reads `Job.payload`. For `@jobs.many`, it takes
+        one item or nothing.
+        """
+        signature = hook_signature(function, self._signature)
+        self.app._declare_hook(
+            [self.kind, *self.aliases], self.queue, function, signature.decode_arguments, lambda: signature.payload
+        )
+        return function
+
     def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Returns the job that holds the unique key that these arguments would have, or `None`.
 
@@ -221,14 +276,13 @@ class Enqueueable(CeleryHints, Generic[P, R]):
             raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
         return self._lookup_with(unique, self._signature.encode_arguments(args, kwargs, self._normalized))
 
-    def _lookup_by_key(self, key: str) -> dict[str, Any]:
-        check_string("the unique key", key)
-        unique = self._options.get("unique") or Unique()
-        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), Encoded(None))
+    def _lookup_by_key(self, key: object, method: str = "find") -> dict[str, Any]:
+        unique, key = self._options.get("unique") or Unique(), check_string("the unique key", key)
+        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), Encoded(None), method)
 
-    def _lookup_with(self, unique: Unique, encoded: Encoded) -> dict[str, Any]:
+    def _lookup_with(self, unique: Unique, encoded: Encoded, method: str = "find") -> dict[str, Any]:
         """Returns the body of `POST /jobs/find`."""
-        refuse_tx(self._options.get("tx"), "find")
+        refuse_tx(self._options.get("tx"), method)
         payload, unset, randomised = encoded
         body = OutgoingJob(
             self.kind, payload, queue=self.queue, unique=unique, _unset=unset, _randomised=randomised
@@ -247,8 +301,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
     def _found(self, id: str | None, has_row: bool | None) -> Handle[R] | None:
         if id is None and has_row:
-            problem = f"the job may be among the rows for the queue {self.queue} that are still in the outbox"
-            raise WindlassError(f"{problem}; try again later, and see `windlass outbox list`", "timeout")
+            raise still_in_outbox(self.queue)
         return None if id is None else self._handle(id)
 
     def _confirmed(self, template: Template, receipt: Receipt) -> Handle[R]:
@@ -268,7 +321,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):
     """A function that can be enqueued, as `Windlass.job` returns it. Calling it runs the function directly.
 
-    `Enqueueable` describes its methods: `enqueue`, `using`, `job`, `handle`, `find`, `find_by_key` and `row`.
+    `Enqueueable` describes its methods, such as `enqueue`, `using`, `job`, `handle`, `find`, `by_key` and `on_failure`.
     """
 
     function: Callable[P, Returned]

@@ -1,20 +1,22 @@
-"""Defines the selection and the entries of `list_jobs` and `count_jobs`, and their requests."""
+"""Defines the selection and the entries of `list_jobs`, and the requests that list, count and change such jobs."""
 
 from __future__ import annotations
 
 import dataclasses
+import time
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from .._core import queue_name, refuse_unknown
-from .._errors import ignoring
+from .._errors import WindlassError, ignoring
 from .._quantities import time_of
 from .._transport import Connection, query, segment
 from .foreign import ForeignTask, is_task
 from .polling import from_view
 
 State = Literal["scheduled", "ready", "running", "retrying", "succeeded", "dead", "cancelled", "expired"]
+BulkAct = Literal["cancel", "retry", "delete"]
 
 #: The jobs of one page. They have their payloads, so a page can be large.
 _PAGE_MAX = 100
@@ -22,6 +24,8 @@ _PAGE_MAX = 100
 _REMEMBERED_MAX = 1_000_000
 #: How long one request waits for the server's scan, in seconds.
 _SCAN_WAIT = 2
+#: The first and the longest pause between two requests about a bulk operation, in seconds.
+_POLL_MIN, _POLL_MAX = 0.01, 0.5
 #: The states whose jobs each queue counts, so that no scan is needed.
 _COUNTED_STATES = ("scheduled", "ready", "running", "retrying", "dead")
 
@@ -33,7 +37,7 @@ class HasKind(Protocol):
 
 
 class SearchOptions(TypedDict, total=False):
-    """The arguments of `list_jobs` and `count_jobs`. A job must match all of them."""
+    """The arguments of `list_jobs` and the other methods that select jobs. A job must match all of them."""
 
     queue: str | None
     state: State | None
@@ -112,6 +116,24 @@ class Search:
             if summary["scan"]["complete"]:
                 return sum(summary["counts"].values())
         return 0
+
+    def change(self, server: Connection, act: BulkAct) -> int:
+        """Runs a bulk operation to its end, and returns the number of jobs that it has changed."""
+        if self.queue is not None and not _get(server, f"/queues/{segment(self.queue)}"):
+            return 0
+        bulk, pause = server.request_once("POST", "/bulk", {"act": act, "filter": self._terms()}), _POLL_MIN
+        while bulk["state"] in ("counting", "running"):
+            time.sleep(pause)
+            bulk, pause = server.request("GET", f"/bulk/{bulk['id']}"), min(2 * pause, _POLL_MAX)
+        if bulk["state"] != "done":
+            cause = bulk["error"] or "it was cancelled"
+            raise WindlassError(
+                f"the bulk operation {bulk['id']} ended after {bulk['done']} jobs: {cause}", "incomplete"
+            )
+        return int(bulk["done"])
+
+    def is_empty(self) -> bool:
+        return not (self._terms() or "").strip()
 
     def _terms(self) -> str | None:
         exact = {"queue": self.queue, "state": self.state, "kind": self.kind}

@@ -7,13 +7,13 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from .._core import Flows, stored_name
+from .._core import Flows, OutgoingSignal, stored_name
 from .._errors import WindlassError, ignoring
 from .._quantities import names
 from .._transport import Settings, segment, token_for
 from .backend import Prepared, Receipt, Server
 from .rendezvous import Rendezvous, id_bytes, job_bytes
-from .search import Search
+from .search import BulkAct, Search
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -109,6 +109,7 @@ class Spread:
     cancel = _in_any_namespace(Server.cancel)
     update = _in_any_namespace(Server.update)
     retry = _in_any_namespace(Server.retry)
+    delete = _in_any_namespace(Server.delete)
     signal = _in_any_namespace(Server.signal)
     append = _in_any_namespace(Server.append)
     terminate = _in_any_namespace(Server.terminate)
@@ -130,6 +131,9 @@ class Spread:
             return str(self._search(job_bytes(body, ""), lambda it: it.request("POST", "/jobs/find", body))["id"])
         return None
 
+    def signal_holder(self, lookup: dict[str, Any], signal: OutgoingSignal, append: bool) -> bool:
+        return self._search(job_bytes(lookup, ""), lambda it: it.signal_holder(lookup, signal, append))
+
     def flows(self, name: str = "") -> Flows:
         return self._by_name[self._rendezvous.ranking(name.encode())[0]].flows()
 
@@ -141,6 +145,9 @@ class Spread:
 
     def count(self, search: Search) -> int:
         return sum(server.count(search) for server in self.servers)
+
+    def change_all(self, search: Search, act: BulkAct) -> int:
+        return sum(server.change_all(search, act) for server in self.servers)
 
     def set_paused(self, queue: str, is_paused: bool) -> None:
         found = self._where_found(lambda server: server.set_paused(queue, is_paused))

@@ -8,6 +8,7 @@ from .attempt_log import MARK, class_path, log_entry, safe_text
 from .blocking import has_event_loop, offload, pause, run_blocking, wait_for_future
 from .budgets import Budget, Cost, Rates, checked_amounts, encode_rates
 from .encoding import encode_json, sorted_json, with_member
+from .ended import ENDED_HEADER, EndedJob, ended_job
 from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, members_of, room_delay_ms, unwrapped, waits_for_room
@@ -22,6 +23,7 @@ from .options import (
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
     DEFAULT_STOP_TIMEOUT,
+    GROUP_HEADER,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     ON_CANCEL_HEADER,
@@ -29,6 +31,7 @@ from .options import (
     PROGRESS_HEADER,
     REDELIVER_HEADER,
     STEP_ORDER_HEADER,
+    SUBJECT_HEADER,
     THROTTLES_HEADER,
     WOKEN_BY_HEADER,
     Changes,
@@ -49,6 +52,7 @@ from .options import (
 )
 from .origin import Origin
 from .rules import (
+    DELAY_MS_MAX,
     PAYLOAD_BYTES_MAX,
     check_flag,
     check_range,

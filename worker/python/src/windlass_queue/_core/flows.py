@@ -63,6 +63,9 @@ class Flows(Protocol):
 
     def close(self, name: str, node: str) -> int: ...
 
+    def cancel_children(self, job: Leased, step: str) -> None:
+        """Cancels the jobs that `run_all` has started for the wait `step`, if there are any."""
+
     def emit(self, job: Leased, event: bytes | None) -> None:
         """Takes an encoded event of `POST /output` without blocking. `None` stands for a dropped one."""
 

@@ -26,7 +26,7 @@ DEFAULT_STOP_TIMEOUT = 25
 REDELIVER_HEADER, THROTTLES_HEADER = "windlass-redeliver", "windlass-throttles"
 KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by"
 LIVE_LOG_HEADER = "windlass-live-log"
-SUBJECT_HEADER = "windlass-subject"
+GROUP_HEADER, SUBJECT_HEADER = "windlass-group", "windlass-subject"
 #: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
 ON_CANCEL_HEADER = "windlass-on-cancel"
 PROGRESS_HEADER = "windlass-progress"
@@ -162,7 +162,7 @@ class Options(JobOptions, MessageOptions, total=False):
     | option | value | default |
     |---|---|---|
     | `queue` | the name of a queue | `"default"` |
-    | `group` | the customer or account of the job, up to 128 bytes | none |
+    | `group` | the customer or account of the job, up to 128 bytes; `None` for none | none, or for a child of `run_all` that of its parent |
     | `subject` | an id of the person whom the data is about, for `erase`; `""` for none | that of the running job |
     | `priority` | -128 to 127; higher runs first | 0 |
     | `max_attempts` | 1 to 10,000, including the first | 20 |
@@ -304,6 +304,8 @@ class OutgoingJob(Generic[R_co]):
     #: The name of `run_at` in errors. Django's tasks call it `run_after`.
     _run_at_name: str = dataclasses.field(default="run_at", repr=False)
 
+    #: Whether the options have `group=None`, so that the job does not inherit the group of a parent.
+    _declines_group: bool = dataclasses.field(default=False, repr=False)
     _unset: Unset = dataclasses.field(default=(), repr=False)
     _randomised: Randomised = dataclasses.field(default=(), repr=False)
     #: The value of `PAYLOAD_DIGEST_HEADER`, if the job needs it.

@@ -13,7 +13,7 @@ from typing import Any
 from .._quantities import milliseconds
 
 PAYLOAD_BYTES_MAX = 4 * 1024 * 1024
-_DELAY_MS_MAX = 10 * 366 * 24 * 3_600_000
+DELAY_MS_MAX = 10 * 366 * 24 * 3_600_000
 _RUN_AT_MS_MIN = 100_000_000_000
 _HEADERS_MAX, _HEADERS_BYTES_MAX = 32, 8 * 1024
 #: The server does not count these headers of a message towards the limits.
@@ -159,7 +159,7 @@ def _check_times(body: Mapping[str, Any]) -> None:
         if body["run_at"] < _RUN_AT_MS_MIN:
             raise ValueError("run_at is before 1974, which is probably a mistake")
         start, delay = "run_at", body["run_at"] - time.time() * 1000
-    if delay > _DELAY_MS_MAX:
+    if delay > DELAY_MS_MAX:
         raise ValueError(f"{start} is more than ten years ahead")
     if delay > 0 and "expires_in_ms" in body and delay >= body["expires_in_ms"]:
         raise ValueError(f"the job would expire before it is due; expires_in counts from now, and must exceed {start}")
@@ -197,7 +197,7 @@ def _check_unique(unique: Mapping[str, Any]) -> None:
             raise ValueError("give Unique either key or by, not both")
     if unique.get("until") == "time" and "for_ms" not in unique:
         raise ValueError('Unique(until="time") needs for_')
-    if not 1 <= unique.get("for_ms", 1) <= _DELAY_MS_MAX:
+    if not 1 <= unique.get("for_ms", 1) <= DELAY_MS_MAX:
         raise ValueError("for_ of Unique must be longer than zero and at most ten years")
 
 

@@ -10,9 +10,10 @@ from .declarations import (
     Limits,
     Retention,
     Timing,
+    hooks_request,
     limit_request,
     prune_schedules,
     refusal_of,
     schedule_name,
 )
-from .handlers import Around, Handler, Many, Registry, runs_alone, topic_matches
+from .handlers import Around, Handler, Many, Registry, hook_handler, hook_kind, runs_alone, topic_matches

@@ -1,4 +1,4 @@
-"""Collects subscriptions, schedules, limits, budgets and retention, and stores them on the server."""
+"""Collects subscriptions, schedules, limits, budgets, retention and failure hooks, and stores them on the server."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from .._errors import WindlassError, ignoring, is_transient, malformed
 from .._quantities import Duration, encode_settings, milliseconds, start_rate, timestamp_ms
 from .._transport import Connection, segment
 from .._workflows import Workflow
+from .handlers import hook_kind
 
 #: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
 _DECLARED_BY = "windlass-declared-by"
@@ -94,7 +95,15 @@ class Declaration(NamedTuple):
         """Returns those of the queues whose jobs must not run before it is stored."""
         if "rates" in self.body:
             return {*queues}
-        return {it for it in queues if it == self.queue and self.body.keys() & {"limits", "kinds", "groups"}}
+        is_needed = self.body.keys() & {"limits", "kinds", "groups", "on_failure"}
+        return {it for it in queues if it == self.queue and is_needed}
+
+
+def hooks_request(queue: str, kinds: Sequence[str]) -> Declaration:
+    """Returns the request that gives these kinds their failure hooks in a queue."""
+    descriptions = [f"the failure hook of the kind {kind} in {queue}" for kind in kinds]
+    body = {"on_failure": {kind: hook_kind(kind) for kind in kinds}}
+    return Declaration(descriptions, f"/queues/{segment(queue)}/declarations", body, queue)
 
 
 def limit_request(queue: str, kind: str | None, group: str | None, limits: Mapping[str, Any]) -> Declaration:
@@ -135,6 +144,8 @@ class Declarations:
         self._declared: dict[str, Declaration] = {}
         #: The topics and the filter of each queue that has subscribers.
         self.subscriptions: dict[str, dict[str, Any]] = {}
+        #: The default queue of each kind that has a failure hook.
+        self.hooks: dict[str, str] = {}
         _instances.add(self)
 
     def require_name(self) -> None:
@@ -217,11 +228,18 @@ class Declarations:
         body = encode_settings(retention)
         self._add_to_queue(f"the retention of the queue {queue}", queue)["retention"] = body
 
-    def listed(self, is_first: bool) -> list[Declaration]:
-        """A schedule must fire only once, so it is stored only in the first of an application's namespaces."""
+    def listed(self, is_first: bool, served: Collection[str] = ()) -> list[Declaration]:
+        """A schedule must fire only once, so it is stored only in the first of an application's namespaces.
+
+        A worker takes all its kinds from each of the `served` queues, so those get all failure hooks.
+        """
         for job in self._scheduled_jobs:
             self._origin.warn_if_foreign(job.kind, job._origin)
-        return [it for it in self._declared.values() if is_first or not it.path.startswith("/schedules/")]
+        listed = [it for it in self._declared.values() if is_first or not it.path.startswith("/schedules/")]
+        for queue in sorted({*self.hooks.values(), *served}) if self.hooks else ():
+            kinds = [kind for kind, own in self.hooks.items() if own == queue or queue in served]
+            listed.append(hooks_request(queue, kinds))
+        return listed
 
     def store(self, server: Connection, *, is_first: bool) -> list[str]:
         """Stores the declarations as an operator would, and returns their descriptions."""

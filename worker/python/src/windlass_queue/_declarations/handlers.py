@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from .._core import RunningJob, Unset, log
-from .._values import Arguments
+from .._values import Arguments, codec_of
 
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
@@ -40,7 +40,7 @@ class Handler:
     #: Gets the reported `Outcome` in a thread of its own, unless its fate is the job's `signalled_fate`.
     on_report: Callable[[RunningJob, Any], None] | None = None
     #: Called when a worker starts. It raises if the handler cannot work.
-    check: Callable[[], None] | None = None
+    check: Callable[[], object] | None = None
     many: Many | None = None
     #: A subscriber gets only the jobs of its own queue, so that several queues can subscribe to one topic.
     is_subscriber: bool = False
@@ -55,6 +55,36 @@ class Handler:
     def name(self) -> str:
         function = self.function
         return f"{function.__module__}.{getattr(function, '__qualname__', type(function).__name__)}"
+
+
+def hook_handler(
+    kinds: Iterable[str],
+    queue: str,
+    function: Callable[..., Any],
+    decode: Callable[[Any], Arguments],
+    check: Callable[[], object] | None,
+) -> Handler:
+    """Returns the handler of the failure hooks of these kinds."""
+
+    def decode_arguments(payload: Any) -> Arguments:
+        try:
+            return decode(payload)
+        except TypeError as error:
+            advice = "to run for such a payload too, the hook must omit these parameters and read current_job().payload"
+            raise TypeError(f"{error}; {advice}") from None
+
+    return Handler(
+        kinds=tuple(map(hook_kind, kinds)),
+        queue=queue,
+        function=function,
+        decode_arguments=decode_arguments,
+        encode_result=lambda result: codec_of(Any).encode_with_unset(result),
+        check=check,
+    )
+
+
+def hook_kind(kind: str) -> str:
+    return f"{kind}.failed"
 
 
 class Registry:

@@ -10,6 +10,7 @@ import contextlib
 import decimal
 import inspect
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -202,6 +203,11 @@ class _Call:
             if self._steps is None or self._steps.run.ending is None or not _is_suspension(error):
                 raise
             self._has_unwound, self.result = True, None
+            # A `TaskGroup` that raises `Suspended` repeats a cancellation that it has received meanwhile. That
+            # would interrupt the `around` hooks, or discard the outcome.
+            if sys.version_info >= (3, 13) and isinstance(self._branch, asyncio.Task):
+                while self._branch.uncancel():
+                    pass
         else:
             if self._steps:
                 self._steps.run.check_not_failed()

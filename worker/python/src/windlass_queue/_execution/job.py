@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextvars import ContextVar
@@ -10,6 +11,8 @@ from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from .._core import (
     CANCELLED_AT_HEADER,
+    ENDED_HEADER,
+    GROUP_HEADER,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     PAYLOAD_DIGEST_HEADER,
@@ -18,9 +21,11 @@ from .._core import (
     THROTTLES_HEADER,
     UNSET_HEADER,
     WOKEN_BY_HEADER,
+    EndedJob,
     OutgoingJob,
     RunningJob,
     async_form,
+    ended_job,
     has_event_loop,
     log_entry,
     run_blocking,
@@ -28,7 +33,6 @@ from .._core import (
 )
 from .._quantities import Duration, milliseconds, time_of
 from .._steps import (
-    Signal,
     Steps,
     loop,
     on_cancel,
@@ -42,7 +46,7 @@ from .._steps import (
     wait_for,
     wait_for_first,
 )
-from .._values import Codec, TimedOut, codec_of
+from .._values import Codec, Signal, TimedOut, codec_of, signal_name
 from .._workflows import AnyJobs, Jobs
 from .output import emit, report_progress
 
@@ -50,6 +54,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 #: The return type of an async method.
 Async = Coroutine[Any, Any, T]
+#: The values of `on` with which `run_all` returns only if all jobs have succeeded.
+_OnSuccess = Literal["success", "first_failure"]
+_Signals = Iterable[str | Signal[Any]]
 
 #: `Job.headers` omits these headers. They apply only to their own job, and a handler may pass its headers on
 #: to other jobs.
@@ -62,6 +69,11 @@ _HIDDEN_HEADERS = (
     WOKEN_BY_HEADER,
     CANCELLED_AT_HEADER,
     "windlass-waits",
+    "windlass-wait-details",
+    "windlass-interrupted-signals",
+    "windlass-skips-hook",
+    "windlass-hook",
+    ENDED_HEADER,
     "windlass-output",
     PAYLOAD_DIGEST_HEADER,
     PROGRESS_HEADER,
@@ -172,7 +184,12 @@ class Job:
     @property
     def group(self) -> str | None:
         """The job's group, or `None`."""
-        return self.headers.get("windlass-group")
+        return self.headers.get(GROUP_HEADER) or None
+
+    @property
+    def ended(self) -> EndedJob | None:
+        """In a hook of `Enqueueable.on_failure`, the job that has ended. For any other job it is `None`."""
+        return ended_job(json.loads(self._run.headers.get(ENDED_HEADER, "null")))
 
     @property
     def subject(self) -> str | None:
@@ -408,16 +425,16 @@ class Job:
         """Like `patched`."""
         return self._await(Steps.patched, name)
 
-    def close_series(self, name: str) -> None:
+    def close_series(self, name: str | Signal[Any]) -> None:
         """Makes the server refuse further values for a series.
 
         `receive` then returns the unread values, and after them `TIMED_OUT` at once.
         """
-        self._block(Steps.close_series, name)
+        self._block(Steps.close_series, signal_name(name))
 
-    def aclose_series(self, name: str) -> Async[None]:
+    def aclose_series(self, name: str | Signal[Any]) -> Async[None]:
         """Like `close_series`."""
-        return self._await(Steps.close_series, name)
+        return self._await(Steps.close_series, signal_name(name))
 
     @property
     def turn(self) -> str | None:
@@ -449,16 +466,20 @@ class Job:
     def wait_for(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
     @overload
     def wait_for(self, name: str, timeout: Duration, /) -> Any: ...
-    def wait_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+    @overload
+    def wait_for(self, name: Signal[T], *, timeout: None = None) -> T: ...
+    @overload
+    def wait_for(self, name: Signal[T], *, timeout: Duration) -> T | TimedOut: ...
+    def wait_for(self, name: str | Signal[Any], of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Returns the value of the signal `name` as the type `of`, or `TIMED_OUT` once `timeout` has passed.
 
         Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
-        plain JSON. The first call fixes the deadline, and without `timeout` there is none.
+        plain JSON. A `Signal` gives both the name and the type. The first call fixes the deadline, and without `timeout` there is none.
 
         A timeout of asyncio around the wait makes the job dead, because it cannot fire while the job is suspended.
         The end of a turn cancels its open waits, and keeps their signals for the next turn.
         """
-        return self._block(wait_for, name, *_type_and_timeout(of, timeout))
+        return self._block(wait_for, *_one_signal(name, of, timeout))
 
     @overload
     def await_for(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
@@ -468,27 +489,29 @@ class Job:
     def await_for(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
     @overload
     def await_for(self, name: str, timeout: Duration, /) -> Async[Any]: ...
-    def await_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+    @overload
+    def await_for(self, name: Signal[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def await_for(self, name: Signal[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    def await_for(self, name: str | Signal[Any], of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
         """Like `wait_for`."""
-        return self._await(wait_for, name, *_type_and_timeout(of, timeout))
+        return self._await(wait_for, *_one_signal(name, of, timeout))
 
     @overload
-    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Signal[Any]: ...
+    def wait_for_first(self, name: str, signals: _Signals, *, timeout: None = None) -> Signal[Any]: ...
     @overload
-    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: Duration) -> Signal[Any] | TimedOut: ...
+    def wait_for_first(self, name: str, signals: _Signals, *, timeout: Duration) -> Signal[Any] | TimedOut: ...
     @overload
     def wait_for_first(self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None) -> Signal[T]: ...
     @overload
     def wait_for_first(
         self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
     ) -> Signal[T] | TimedOut: ...
-    def wait_for_first(
-        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
-    ) -> Any:
+    def wait_for_first(self, name: str, signals: _Signals, of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Like `wait_for`, but returns the `Signal` that has arrived first, out of up to 16.
 
-        The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives after
-        the timeout is kept for a later wait.
+        The outcome is stored under `name`, which must differ from the names of the signals. A declared `Signal` has its
+        own type, and `of` applies to the plain names. A signal that arrives after the timeout is kept for a later wait.
         """
         return self._block(wait_for_first, name, signals, *_type_and_timeout(of, timeout))
 
@@ -498,20 +521,22 @@ class Job:
     def receive(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
     @overload
     def receive(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
-    def receive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+    @overload
+    def receive(self, name: Signal[T], *, timeout: None = None) -> T: ...
+    @overload
+    def receive(self, name: Signal[T], *, timeout: Duration) -> T | TimedOut: ...
+    def receive(self, name: str | Signal[Any], of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`.
 
         Calls for one series must not overlap. After a deployment or a reset, a call that has no saved outcome continues
         at the oldest unread value.
         """
-        return self._block(receive, name, *_type_and_timeout(of, timeout))
+        return self._block(receive, *_one_signal(name, of, timeout))
 
     @overload
-    def await_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Async[Signal[Any]]: ...
+    def await_for_first(self, name: str, signals: _Signals, *, timeout: None = None) -> Async[Signal[Any]]: ...
     @overload
-    def await_for_first(
-        self, name: str, signals: Iterable[str], *, timeout: Duration
-    ) -> Async[Signal[Any] | TimedOut]: ...
+    def await_for_first(self, name: str, signals: _Signals, *, timeout: Duration) -> Async[Signal[Any] | TimedOut]: ...
     @overload
     def await_for_first(
         self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None
@@ -521,7 +546,7 @@ class Job:
         self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
     ) -> Async[Signal[T] | TimedOut]: ...
     def await_for_first(
-        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
+        self, name: str, signals: _Signals, of: Any = Any, *, timeout: Duration | None = None
     ) -> Async[Any]:
         """Like `wait_for_first`."""
         return self._await(wait_for_first, name, signals, *_type_and_timeout(of, timeout))
@@ -532,9 +557,13 @@ class Job:
     def areceive(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
     @overload
     def areceive(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
-    def areceive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+    @overload
+    def areceive(self, name: Signal[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def areceive(self, name: Signal[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    def areceive(self, name: str | Signal[Any], of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
         """Like `receive`."""
-        return self._await(receive, name, *_type_and_timeout(of, timeout))
+        return self._await(receive, *_one_signal(name, of, timeout))
 
     @overload
     def run_all(
@@ -542,32 +571,54 @@ class Job:
         name: str,
         jobs: Iterable[OutgoingJob[T]],
         *,
-        on: Literal["success"] = "success",
+        on: _OnSuccess = "success",
         results: Literal[True] = True,
+        timeout: Duration | None = None,
     ) -> list[T]: ...
     @overload
     def run_all(
-        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["end"],
+        results: Literal[True] = True,
+        timeout: Duration | None = None,
     ) -> list[T | None]: ...
     @overload
     def run_all(
-        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+        self,
+        name: str,
+        jobs: Jobs,
+        *,
+        on: _OnSuccess | Literal["end"] = "success",
+        results: Literal[False],
+        timeout: Duration | None = None,
     ) -> None: ...
-    def run_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> list[Any] | None:
+    def run_all(
+        self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True, timeout: Duration | None = None
+    ) -> list[Any] | None:
         """Enqueues jobs once, suspends this job until they have succeeded, and returns their results in order.
 
-        A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give
-        `None`.
+        | `on` | a dead child | a cancelled child |
+        |---|---|---|
+        | `"success"` | keeps this job waiting for its retry | raises `ChildFailed` when the others have ended |
+        | `"first_failure"` | cancels the others, and raises `ChildFailed` when they have stopped | the same |
+        | `"end"` | gives `None` | gives `None` |
+
+        `timeout` counts from the first call. After it, the remaining jobs are cancelled and `ChildFailed` is raised.
+        The jobs inherit this job's group, unless they have the option `group`, which may be `None`, or their queue
+        orders that group or has `group_by`.
 
         With `results=False` it only waits, and returns `None`. A result that is too large or does not fit its type then
         does not fail this job.
 
         Every run must pass the same jobs in the same order, or the attempt fails. Their number, the order of their
-        kinds and queues, their groups, and up to 60 fields of their payloads are compared. A deployment may add or
-        remove a field, rename a kind or change a queue, but must not change a value. The order within a list or dict
-        does not count.
+        kinds and queues, their groups and subjects, and up to 60 fields of their payloads are compared. A deployment
+        may add or remove a field, rename a kind or change a queue, but must not change a value. The order within a list
+        or dict does not count. Tags, labels, priorities and headers may change, but must not swap between the jobs.
         """
-        return self._block(run_all, name, jobs, on, results)
+        return self._block(run_all, name, jobs, on, results, timeout)
 
     @overload
     def arun_all(
@@ -575,20 +626,39 @@ class Job:
         name: str,
         jobs: Iterable[OutgoingJob[T]],
         *,
-        on: Literal["success"] = "success",
+        on: _OnSuccess = "success",
         results: Literal[True] = True,
+        timeout: Duration | None = None,
     ) -> Async[list[T]]: ...
     @overload
     def arun_all(
-        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["end"],
+        results: Literal[True] = True,
+        timeout: Duration | None = None,
     ) -> Async[list[T | None]]: ...
     @overload
     def arun_all(
-        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+        self,
+        name: str,
+        jobs: Jobs,
+        *,
+        on: _OnSuccess | Literal["end"] = "success",
+        results: Literal[False],
+        timeout: Duration | None = None,
     ) -> Async[None]: ...
-    def arun_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> Async[list[Any] | None]:
-        """Like `run_all`."""
-        return self._await(run_all, name, jobs, on, results)
+    def arun_all(
+        self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True, timeout: Duration | None = None
+    ) -> Async[list[Any] | None]:
+        """Like `run_all`. Cancelling the call cancels its jobs, unless it is inside `asyncio.shield`.
+
+        They are cancelled at the handler's next step or wait, or after a second. They go on if the attempt fails before
+        that, and after a suspension or the stop of a worker.
+        """
+        return self._await(run_all, name, jobs, on, results, timeout)
 
     def add_to_batch(self, jobs: Jobs) -> None:
         """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""
@@ -610,6 +680,16 @@ class Job:
         if has_event_loop():
             raise TypeError(f"{method} would block the event loop; in an async def, write `await job.a{method}(...)`")
         return self._durable()
+
+
+def _one_signal(signal: str | Signal[Any], of: Any, timeout: Duration | None) -> tuple[str, Codec, int | None]:
+    """Returns the name, the codec and the timeout of a wait for one signal or series."""
+    codec, timeout_ms = _type_and_timeout(of, timeout)
+    if not isinstance(signal, Signal):
+        return signal, codec, timeout_ms
+    if codec.annotation is not Any:
+        raise TypeError(f"the signal {signal.name!r} declares its type, so the wait takes none")
+    return signal.name, codec_of(signal.value), timeout_ms
 
 
 def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Codec, int | None]:

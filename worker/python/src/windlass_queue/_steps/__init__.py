@@ -23,7 +23,7 @@ from .loops import loop
 from .retries import try_step
 from .run import Ending
 from .scopes import Scope
-from .signals import Signal, receive, sleep, sleep_until, wait_for, wait_for_first
-from .table import Key
+from .signals import receive, sleep, sleep_until, wait_for, wait_for_first
+from .table import FAILED, Key
 from .tasks import track_tasks
 from .unfinished import describe_unfinished, encode_or_convert, find_unfinished, refuse_unfinished

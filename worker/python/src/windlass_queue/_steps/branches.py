@@ -144,7 +144,11 @@ def coroutines_of(task: asyncio.Task[Any]) -> tuple[list[Any], asyncio.Future[An
     while awaited is not None and not asyncio.isfuture(awaited):
         if frame_of(awaited):
             coroutines.append(awaited)
-            awaited = awaited.ag_await if inspect.isasyncgen(awaited) else awaited.cr_await
+            if inspect.isasyncgen(awaited):
+                awaited = awaited.ag_await
+            else:
+                # Python 3.12 can crash if `cr_await` of a running coroutine is read.
+                awaited = None if awaited.cr_running else awaited.cr_await
         else:
             # `await` wraps a future, a `WatchedCall` or an async generator in an iterator without attributes.
             awaited = next(
@@ -195,9 +199,17 @@ def _group_fails(task: asyncio.Task[Any]) -> bool:
     The group then raises `Suspended` itself. The task must not also be cancelled, because since Python 3.13
     that cancellation would stay pending.
     """
-    return any(
-        module_of(it) == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self")) for it in frames_of(task)
-    )
+    return _group_shows(task, "errors=")
+
+
+def is_aborting_group(branch: Branch) -> bool:
+    """Whether a task waits for the tasks that its `TaskGroup` has cancelled, and will raise afterwards."""
+    return _group_shows(branch, "cancelling")
+
+
+def _group_shows(branch: Branch, text: str) -> bool:
+    frames = frames_of(branch)
+    return any(module_of(it) == "asyncio.taskgroups" and text in repr(it.f_locals.get("self")) for it in frames)
 
 
 def retrieve_suspension(task: asyncio.Task[Any]) -> None:

@@ -1,10 +1,12 @@
 """Runs `run_all`, which starts jobs as a batch and waits for their results."""
 
 import re
+from functools import partial
 from typing import Any
 
-from .._core import check_flag, offload
-from .._errors import Dead, WorkflowFailed, ignoring
+from .._core import DELAY_MS_MAX, check_flag, offload, without_none
+from .._errors import ChildFailed, Dead, WorkflowFailed, ignoring
+from .._quantities import Duration, milliseconds
 from .._transport import persist
 from .._values import fitting_name
 from .._workflows import Addition, Jobs, WorkflowHandle, check_member
@@ -17,14 +19,22 @@ _NODE = "jobs"
 _ADVICE = "it must get the same jobs in the same order in every run, so compute the list in a step"
 #: Matches the server's errors for a batch that has finished, but whose results do not fit into a signal.
 _UNUSABLE_RESULTS = re.compile(r"the result of \S+ cannot be passed on|the results of the earlier jobs exceed")
+#: The length up to which a child's error is part of a message. The advice behind it must not be cut off.
+_ERROR_CHARACTERS_MAX = 1_000
 
 
-async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool) -> list[Any] | None:
+async def run_all(
+    steps: Steps, name: str, members: Jobs, on: str, results: bool, timeout: Duration | None
+) -> list[Any] | None:
     name = steps.own_name(name)
     job, flows, jobs = steps.job, steps.flows, list(members)
     try:
-        if on not in ("success", "end"):
-            raise ValueError(f'on must be "success" or "end", not {on!r}')
+        if on not in ("success", "first_failure", "end"):
+            raise ValueError(f'on must be "success", "first_failure" or "end", not {on!r}')
+        # A timeout that is computed from a deadline may be negative, above all in a later run.
+        deadline_ms = (
+            None if timeout is None else min(max(milliseconds(timeout, "timeout", clamp=True), 1), DELAY_MS_MAX)
+        )
         check_flag("results", results)
         for child in jobs:
             check_member(child)
@@ -35,9 +45,10 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
 
     def start() -> dict[str, Any]:
         parent = {"job": job.id, "lease": job.lease, "step": key.name, "node": _NODE, "on": on, "digest": digest}
-        return flows.start({"parent": parent, "nodes": {_NODE: {"batch": {"results": results}}}}, {})
+        body = {"parent": parent, "nodes": {_NODE: {"batch": {"results": results}}}, "deadline_ms": deadline_ms}
+        return flows.start(without_none(body), {})
 
-    with steps.claim(key):
+    with steps.claim(key), steps.abandoned.watching(key) as call:
         with await steps.run.working():
             await steps.reach(key)
             # The wait is stored only after the batch was closed, so a stored wait means that all jobs were
@@ -46,8 +57,9 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
             if not (wait := steps.table.get(key)) or (wait["state"] == "suspended" and steps.is_compensating()):
                 if not jobs:
                     return [] if results else None
+                await steps.waits.wait_for_replay(key)
                 await steps.begin(key)
-                batch = await offload(steps.request, name, start)
+                batch = await offload(call.start, partial(steps.request, name, start))
                 handle = WorkflowHandle(steps.app, flows, batch["name"], _id=batch["id"])
                 with ignoring("conflict"):  # The batch has ended, which the wait reports.
                     await Addition(steps.app, flows, batch["id"], _NODE, None, handle, job).asend(jobs)
@@ -74,6 +86,11 @@ def _read(signal: dict[str, Any], name: str, total: int, digest: str, wants_resu
         detail = f"the jobs of {name!r} have no results: {error}; {advice}to run them all again, run {reset}"
         return WorkflowFailed(detail, "cancelled", error)
 
+    if "cause" in signal:
+        cause, child, error = signal["cause"], signal["job"], signal["error"]
+        text = (f"job {child} is {cause}: " if child else "") + error.partition("\n")[0][:_ERROR_CHARACTERS_MAX]
+        detail = f"the jobs of {name!r} have no results: {text}; to run them all again, run {reset} and retry"
+        raise ChildFailed(detail, cause, child, error)
     if "error" in signal:
         if not _UNUSABLE_RESULTS.match(str(error := signal["error"])):
             raise failed(error)

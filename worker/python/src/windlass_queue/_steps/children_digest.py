@@ -6,14 +6,14 @@ therefore add or remove a parameter, rename a kind or change a queue. The server
 
 import collections
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from .._core import OutgoingJob, sorted_json
 
-#: The number of payload paths that get a pair. Together with the pairs for the number, kinds, queues and groups
-#: of the jobs, they fill the 1,024 bytes that the server accepts.
-_PATHS_MAX = 60
+#: The numbers of payload paths and of headers that get a pair. With the nine other pairs, they fill the 2,048
+#: bytes that the server accepts.
+_PATHS_MAX, _HEADERS_MAX = 60, 59
 #: The libraries of other languages may encode the same jobs differently. The salt gives their pairs other
 #: names, so that they are not compared with these.
 _SALT = b"py"
@@ -35,15 +35,37 @@ def digest_of(jobs: Sequence[OutgoingJob[Any]], parent: str) -> str:
             name, found = (path, texts) if stored.get(path) == texts else ((*path, None), [parent, *texts])
             if name in by_path or len(by_path) < _PATHS_MAX:
                 by_path.setdefault(name, hashlib.sha256(_SALT)).update(sorted_json([index, found]))
-    queues, groups = [job.queue for job in jobs], [job.group for job in jobs]
+    queues, groups, subjects = ([getattr(job, name) for job in jobs] for name in ("queue", "group", "subject"))
     pairs = {
         _hash(["count"])[:6]: _hash(len(jobs)),
         _hash(["kinds", sorted(ranks)])[:6]: _hash([job.kind for job in jobs]),
         _hash(["queues", sorted({*queues})])[:6]: _hash(queues),
         _hash(["groups", any(groups)])[:6]: _hash(groups),
+        _hash(["subjects", any(subjects)])[:6]: _hash([parent, subjects]),
+        **dict(_orders(jobs, parent)),
         **{_hash(path)[:6]: value.hexdigest() for path, value in by_path.items()},
     }
     return ",".join(f"{name}:{value[:8]}" for name, value in pairs.items())
+
+
+def _orders(jobs: Sequence[OutgoingJob[Any]], parent: str) -> Iterator[tuple[str, str]]:
+    """Yields pairs that detect only another order of the same values.
+
+    The sorted values are part of the name, so values that differ in each run, such as trace ids, are not compared.
+    """
+    headers = sorted({name for job in jobs for name in job.headers})[:_HEADERS_MAX]
+    columns: dict[str, Iterable[Any]] = {
+        # The whole payload also covers the paths without a pair, and the order within arrays.
+        "payloads": (job._passed() for job in jobs),
+        "tags": (sorted(job.tags) for job in jobs),
+        "needs": (sorted(job.needs) for job in jobs),
+        "priorities": (job.priority for job in jobs),
+        **{f"header {name}": [job.headers.get(name) for job in jobs] for name in headers},
+    }
+    for name, values in columns.items():
+        hashes = [hashlib.sha256(sorted_json(value)).hexdigest() for value in values]
+        if len({*hashes}) > 1:
+            yield _hash([name, parent, sorted(hashes)])[:6], _hash([parent, hashes])
 
 
 def digests_agree(stored: str | None, new: str) -> bool:

@@ -29,6 +29,7 @@ from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError,
 from .._transport import persist
 from .._values import check_name, check_series_name, codec_of, fitting_name
 from .._workflows import Addition, ContentKeys, WorkflowHandle
+from .abandoned import AbandonedChildren
 from .branches import (
     Branch,
     current_branch,
@@ -76,7 +77,8 @@ class Steps:
         self.job, self.app, self.flows, self.checks = job, app, job.flows, checks
         self.run, self.table = Run(job, handler), StepTable(job)
         self.order, self.scope = Order(self.run, self.table), self.run.root.current
-        self.waits = Waits(self.run, self.table, self.order, self.request, self.store, self._flush)
+        self.abandoned = AbandonedChildren(self.run, self.table)
+        self.waits = Waits(self.run, self.table, self.order, self.request, self.store, self._before_suspension)
         self.caught, self.races = CaughtFailures(self.run, self.table, self.waits.branches), Races(self.run, self.table)
         #: Held while deferred values are saved, so that no other save passes them.
         self._flushing = threading.Lock()
@@ -205,6 +207,11 @@ class Steps:
             raise self.run.fail(error) from None
         if self.table.deferred.keys() - {key}:
             await self.save_deferred(key)
+        await self.abandoned.go_on()
+
+    def _before_suspension(self) -> None:
+        self._flush()
+        self.abandoned.send_all()
 
     async def save_deferred(self, skipped: Key | None = None) -> None:
         with await self.run.working():
@@ -403,6 +410,8 @@ class Steps:
         The job is not suspended during the save.
         """
         with await self.run.working():
+            # No later run replays a finished turn, so its cancellations must be sent before its end is saved.
+            await self.abandoned.go_on()
             await offload(lambda: self.store(key, plain, forget, **members))
 
     def store(self, key: Key, plain: Any, forget: Collection[Key] | None = None, **members: Any) -> None:

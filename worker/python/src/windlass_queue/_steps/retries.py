@@ -73,14 +73,14 @@ async def try_step(
                 await steps.waits.deliver(key)
             while failure.wait if (failure := steps.failure(key)) else not steps.has(key):
                 if failure and failure.wait:
-                    await _back_off(steps, failure.wait, failure.due or now_ms() + backoff_after(failure.failures))
+                    await _back_off(steps, key, failure.wait, failure.due or now_ms() + backoff_after(failure.failures))
                 await when_paid(steps, attempt)
         if failure and not run.is_in_step():
             await _wait_for_siblings(steps, place)
     return steps.result(key, of)
 
 
-async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
+async def _back_off(steps: Steps, step: Key, name: str, due_ms: int) -> None:
     """Waits until the next try is due, and suspends the job for that if it can.
 
     The job cannot be suspended while other steps run, and they may be waiting for this one. The time then
@@ -89,7 +89,7 @@ async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
     if steps.table.get(key := Key("waits", name)) or await steps.run.until(
         steps.run.is_idle, (due_ms - now_ms()) / 1000
     ):
-        await steps.wait(key, timeout_ms=max(due_ms - now_ms(), 0))
+        await steps.wait(key, timeout_ms=max(due_ms - now_ms(), 0), type="step_retry", step=step.name)
 
 
 async def _wait_for_siblings(steps: Steps, place: int) -> None:

@@ -1,19 +1,16 @@
 """Runs the waits for one signal, for the first of several, and for the next one of a series."""
 
-import dataclasses
 import secrets
 import shlex
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from .._core import number_in, pause
 from .._quantities import Duration, milliseconds
-from .._values import TIMED_OUT, Codec, check_name, check_series_name, decode
+from .._values import TIMED_OUT, Codec, Signal, check_name, check_series_name, codec_of, decode, signal_name
 from .engine import Steps
 from .table import Key
-
-T_co = TypeVar("T_co", covariant=True)
 
 #: The server's limit for the signals of one wait.
 _SIGNALS_MAX = 16
@@ -23,24 +20,16 @@ _SERIES_STEP = Key("steps", "windlass:series")
 _CLEANUP_STEP = Key("steps", "windlass:cleanup")
 
 
-@dataclasses.dataclass(frozen=True)
-class Signal(Generic[T_co]):
-    """The signal that has ended a `Job.wait_for_first`."""
-
-    name: str
-    """The signal's name."""
-    value: T_co
-    """The value that was sent with it."""
-
-
 async def sleep(steps: Steps, name: str, duration: Duration) -> None:
-    await _wait(steps, steps.own_name(name), False, timeout_ms=milliseconds(duration, "duration", clamp=True))
+    await _wait(
+        steps, steps.own_name(name), False, timeout_ms=milliseconds(duration, "duration", clamp=True), type="sleep"
+    )
 
 
 async def sleep_until(steps: Steps, name: str, time: datetime) -> None:
     if not isinstance(time, datetime) or time.utcoffset() is None:
         raise ValueError(f"expected a datetime with a time zone, not {time!r}")
-    await _wait(steps, steps.own_name(name), False, until_ms=max(round(time.timestamp() * 1000), 1))
+    await _wait(steps, steps.own_name(name), False, until_ms=max(round(time.timestamp() * 1000), 1), type="sleep")
 
 
 async def wait_for(steps: Steps, name: str, codec: Codec, timeout_ms: int | None) -> Any:
@@ -48,11 +37,14 @@ async def wait_for(steps: Steps, name: str, codec: Codec, timeout_ms: int | None
     return value if value is TIMED_OUT else _decode(steps, name, codec, value)
 
 
-async def wait_for_first(steps: Steps, name: str, signals: Iterable[str], codec: Codec, timeout_ms: int | None) -> Any:
-    if isinstance(signals, str) or not isinstance(signals, Iterable):
+async def wait_for_first(
+    steps: Steps, name: str, given: Iterable[str | Signal[Any]], codec: Codec, timeout_ms: int | None
+) -> Any:
+    if isinstance(given, str) or not isinstance(given, Iterable):
         example = 'wait_for_first("decision", ["approved", "rejected"])'
-        raise TypeError(f"expected the name of the wait and a list of signals, as in {example}, not {signals!r}")
-    for signal in (signals := list(dict.fromkeys(signals))):
+        raise TypeError(f"expected the name of the wait and a list of signals, as in {example}, not {given!r}")
+    codecs = {signal_name(it): codec_of(it.value) if isinstance(it, Signal) else codec for it in given}
+    for signal in (signals := list(codecs)):
         check_name(signal)
     if not 1 <= len(signals) <= _SIGNALS_MAX:
         raise ValueError(f"wait_for_first takes 1 to {_SIGNALS_MAX} signals, not {len(signals)}")
@@ -66,7 +58,7 @@ async def wait_for_first(steps: Steps, name: str, signals: Iterable[str], codec:
     for scope in steps.scope().chain():
         if Key("waits", signal) not in scope.used:
             scope.kept_signal = signal
-    return Signal(signal, _decode(steps, signal, codec, first["value"]))
+    return Signal(signal, _decode(steps, signal, codecs.get(signal, codec), first["value"]))
 
 
 async def receive(steps: Steps, name: str, codec: Codec, timeout_ms: int | None) -> Any:

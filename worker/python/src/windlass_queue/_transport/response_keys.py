@@ -8,12 +8,12 @@ from .._errors import malformed
 #: For each key, the routes whose responses have it. A route is a method and a path without its names.
 _ROUTES = {
     "count": "PUT (subscriptions|jobs/steps)"
-    "|DELETE (schedules|streams|streams/consumers|jobs/steps|jobs/signals|workflows)"
+    "|DELETE (jobs|schedules|streams|streams/consumers|jobs/steps|jobs/signals|workflows)"
     "|POST (subscriptions/topics|queues/(pause|resume|purge)|workflows/nodes/close)"
-    "|POST jobs/(wake-on-cancel|ack|fail|snooze|release)",
+    "|POST jobs/(wake-on-cancel|children/cancel|ack|fail|snooze|release)",
     "state": "POST (jobs/(update|retry|steps/wait)|(jobs|workflows)/(cancel|terminate))",
     "next": "GET (jobs/steps|workflows/nodes/results)",
-    "name": "PUT schedules",
+    "name": "PUT schedules|POST schedules/(pause|resume)",
     "may_work": "POST queues/declarations",
     "end": "(GET|PUT) streams",
     "offset": "PUT streams/consumers",

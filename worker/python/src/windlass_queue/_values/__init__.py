@@ -7,7 +7,8 @@
 from .codec import Codec, Encoded
 from .comparison import is_built_in
 from .iterables import Unreadable, is_validating, try_read_iterators
-from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, signature_of
+from .signals import Signal, encode_for_series, encode_signal, signal_name
+from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, hook_signature, signature_of
 from .stored import (
     TIMED_OUT,
     TimedOut,
@@ -18,7 +19,6 @@ from .stored import (
     codec_of,
     decode,
     encode,
-    encode_signal,
     fitting_name,
     refuse_async,
     result_codec,

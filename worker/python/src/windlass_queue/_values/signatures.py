@@ -6,7 +6,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -217,15 +217,23 @@ class Signature:
         given = self._bind(args, kwargs)
         omitted = [name for name, value in given.items() if isinstance(value, Placeholder)]
         inputs: Inputs = {name: given.pop(name) for name in omitted}
+        return self.encode_part(given, omitted), inputs
+
+    def encode_part(
+        self, given: Mapping[str, Any], omitted: Iterable[str], normalized: Sequence[str] | None = None
+    ) -> Encoded:
+        """Returns a payload that lacks the `omitted` parameters."""
         if (key := frozenset(omitted)) not in self._payloads_without:
             self._payloads_without[key] = self._payload_without(key)
-        return self._encode(self._payloads_without[key], given), inputs
+        return self._encode(self._payloads_without[key], given, normalized)
 
     def decode_arguments(self, payload: Any) -> Arguments:
         if isinstance(payload, dict) and (unknown := payload.keys() - self.parameters.keys()):
             self._report_unknown(sorted(unknown))
         # A job that was enqueued without a payload, for example on the command line, has no arguments.
-        arguments = self.payload.decode({} if payload is None else payload)
+        return self._passed(self.payload.decode({} if payload is None else payload))
+
+    def _passed(self, arguments: dict[str, Any]) -> Arguments:
         if not self._passes_by_position:
             return (), arguments
         bound = self._signature.bind(**arguments)
@@ -308,6 +316,32 @@ class ManySignature(MessageSignature):
         if not results:
             return Any
         return typing.Union[(*results, *(item for item in alternatives if item is type(None)))]
+
+
+class _HookSignature(Signature):
+    """The signature of a failure hook, which takes some of the parameters of its job and ignores the others."""
+
+    def __init__(self, function: Callable[..., Any], job: Signature) -> None:
+        super().__init__(function, job._strict)
+        for name in (it for it in self.parameters if it not in job.parameters):
+            known = ", ".join(job.parameters) or "none"
+            raise TypeError(f"the hook {self._name} has the parameter {name!r}, but {job._name} has these: {known}")
+        # The payload may lack an argument for which the job has a default.
+        of_job = (job.parameters[name] for name in self.parameters)
+        self._job_defaults = {it.name: it.default for it in of_job if it.default is not it.empty}
+        self.parameters = types.MappingProxyType(
+            {name: it.replace(default=self._job_defaults.get(name, it.default)) for name, it in self.parameters.items()}
+        )
+
+    def decode_arguments(self, payload: Any) -> Arguments:
+        arguments = self.payload.decode(payload if self.parameters and payload is not None else {})
+        return self._passed(self._job_defaults | arguments)
+
+
+def hook_signature(function: Callable[..., Any], job: Signature) -> Signature:
+    if isinstance(job, MessageSignature) and signature_of(function).parameters:
+        return MessageSignature(function, job._strict)
+    return _HookSignature(function, job)
 
 
 def _is_exception(annotation: type) -> bool:

@@ -9,14 +9,13 @@ import hashlib
 import inspect
 import re
 import typing
-import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal
 
 import pydantic
 
-from .._core import PAYLOAD_BYTES_MAX, OutgoingSignal, encode_json, has_event_loop
+from .._core import PAYLOAD_BYTES_MAX, encode_json, has_event_loop
 from .codec import Codec
 from .signatures import signature_of
 
@@ -24,8 +23,6 @@ from .signatures import signature_of
 NAME_BYTES_MAX = 128
 #: The server's limit for the name of a series.
 _SERIES_BYTES_MAX = 100
-#: The longest idempotency key of a signal that is sent as it is.
-_KEY_BYTES_MAX = 128
 #: The number of types whose codecs are kept. Building one takes about as long as saving a step.
 _CODECS_MAX = 512
 
@@ -108,28 +105,18 @@ def encode(codec: Codec, value: object) -> Any:
     return plain
 
 
-def encode_signal(name: str, value: object, strict: bool, key: str | None, turn: str | None = None) -> OutgoingSignal:
-    check_name(name)
-    key = uuid.uuid4().hex if key is None else key
-    if not (isinstance(key, str) and key):
-        raise ValueError("idempotency_key must be a string that is not empty")
-    if not (key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX):
-        key = hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()  # A header cannot carry it unchanged.
-    return OutgoingSignal(name, encode_json(encode(codec_for(value, strict), value)), key, turn)
-
-
 @functools.lru_cache(_CODECS_MAX)
 def _cached_codec(annotation: Any, _spelling: str, subject: str, strict: bool, for_others: bool) -> Codec:
     return Codec(annotation, subject, strict=strict, for_others=for_others)
 
 
-def codec_of(annotation: Any, strict: bool = False) -> Codec:
+def codec_of(annotation: Any, strict: bool = False, subject: str = "value") -> Codec:
     try:
         hash(annotation)
     except TypeError:
-        return Codec(annotation, "value", strict=strict)
+        return Codec(annotation, subject, strict=strict)
     # `str | bytes` equals `bytes | str`, but the order decides which type arrives.
-    return _cached_codec(annotation, repr(annotation), "value", strict, False)
+    return _cached_codec(annotation, repr(annotation), subject, strict, False)
 
 
 def codec_for(value: Any, strict: bool, subject: str = "value") -> Codec:

@@ -17,7 +17,7 @@ class Declarer:
     """Stores the declarations in one namespace, and retries those that the server could not take.
 
     `queues` are those that the worker serves. `pending` selects the declarations to begin with: a process of a worker
-    that stores none must still learn whether the limits are stored.
+    that stores none must still learn whether the limits and failure hooks are stored.
     """
 
     def __init__(
@@ -31,7 +31,7 @@ class Declarer:
     ) -> None:
         self._server, self._queues, self._is_main = server, queues, pending == "all"
         self._owners = declared if is_first and self._is_main else ()
-        self._all = [it for owner in declared for it in owner.listed(is_first)]
+        self._all = [it for owner in declared for it in owner.listed(is_first, queues)]
         self.pending = [it for it in self._all if self._is_main or (pending == "limits" and self._is_needed(it))]
         self._warnings: set[str] = set()
         self._has_started, self._next_try = False, 0.0
@@ -44,7 +44,7 @@ class Declarer:
         """Tries to store the pending declarations, and returns whether the worker may fetch.
 
         It raises only while the worker is starting. An outage delays the start. A full store holds back only the
-        queues with limits, because the worker must run jobs in order to free space.
+        queues with limits or hooks, because the worker must run jobs in order to free space.
         """
         if self._server.was_deleted:
             # Every process declares again after a deletion, because the one that declared at the start may no
@@ -68,7 +68,7 @@ class Declarer:
     def _hold_queues(self) -> None:
         held = {queue for it in self.pending for queue in it.restricted(self._queues)}
         for queue in self._server.held_queues - held:
-            log.info("the limits of the queue %s are stored, so the worker takes its jobs", queue)
+            log.info("the declarations of the queue %s are stored, so the worker takes its jobs", queue)
         self._server.held_queues = held
 
     def _store_pending(self) -> None:

@@ -14,7 +14,7 @@ from .._core import Flows, async_form, in_thread, must_be_awaited, unchanged
 from .._errors import WindlassError, WorkflowFailed, ignoring
 from .._quantities import Duration
 from .._transactions import note_change
-from .._values import encode_signal
+from .._values import Signal, encode_signal
 from .members import Addition, AnyJobs, ContentKeys, Contents, Jobs, Keys, NextKey
 from .nodes import Batch, BatchCounts, Graph, Node
 
@@ -153,8 +153,8 @@ class WorkflowHandle(Generic[R]):
     def signal(
         self,
         node: Node[Any] | str,
-        name: str,
-        value: object = None,
+        name: str | Signal[T],
+        value: T | None = None,
         *,
         idempotency_key: str | None = None,
         turn: str | None = None,

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from .._client import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Client, Submission, halves
 from .._core import (
+    GROUP_HEADER,
     Flows,
     Member,
     OutgoingJob,
@@ -59,7 +60,10 @@ class Hooks(Submission):
         """Returns a copy of the job as the hooks have changed it, and its body."""
         self._run_hooks(job := original._copy())
         body = check_member(job)._body()
-        return job, self._trace(job) or body
+        body = self._trace(job) or body
+        if job._declines_group and GROUP_HEADER not in body.get("headers", ()):
+            body.setdefault("group", "")
+        return job, body
 
 
 class ContentKeys:

@@ -6,7 +6,7 @@ TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
 ```
 
 While the application is installed, a job that is enqueued inside `atomic()` exists only if the transaction commits.
-`Backend`, `handle` and `job` need Django 6.0 or later. The manual's page "Django" has the settings and the worker.
+`Backend`, `handle`, `job` and `on_failure` need Django 6.0 or later. The manual's page "Django" has the settings and the worker.
 
 **Without the outbox,** a job is a row of `windlass_unsent` until the server has confirmed it. It is sent when the open
 transactions of all databases have committed, even if an earlier `on_commit` callback raises. A commit waits for an
@@ -30,10 +30,10 @@ from typing import TYPE_CHECKING, Any
 import django
 
 if TYPE_CHECKING:
-    from ._backend import Backend, handle
+    from ._backend import Backend, handle, on_failure
     from ._jobs import job
 
-__all__ = ["Backend", "handle", "job"]
+__all__ = ["Backend", "handle", "job", "on_failure"]
 
 
 def __getattr__(name: str) -> Any:
@@ -42,7 +42,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if django.VERSION < (6, 0):
         raise ImportError("the backend for django.tasks needs Django 6.0 or later; with this version, use @jobs.job")
-    from ._backend import Backend, handle
+    from ._backend import Backend, handle, on_failure
     from ._jobs import job
 
-    return {"Backend": Backend, "handle": handle, "job": job}[name]
+    return {"Backend": Backend, "handle": handle, "job": job, "on_failure": on_failure}[name]

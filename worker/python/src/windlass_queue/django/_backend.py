@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, cast
 
 from django.apps import apps
@@ -17,6 +17,7 @@ from .._client import Handle, redirected
 from .._core import unchanged
 from .._errors import ignoring
 from .._quantities import now_ms
+from .._values import signature_of
 from ._atomic import current_transaction
 from ._client import windlass_of
 from ._jobs import AnyTask, check_task, decode_arguments, outgoing, own_options
@@ -28,6 +29,7 @@ from ._worker import import_tasks
 
 P = ParamSpec("P")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Backend(BaseTaskBackend):
@@ -184,3 +186,19 @@ def handle(task: Task[..., Any], id: str | uuid.UUID) -> Handle[Any]:
     return Handle(
         str(id).strip(), task.queue_name, False, app._backend, unchanged, kinds, _strict=app.strict_values
     )._anywhere()
+
+
+def on_failure(task: Task[..., Any]) -> Callable[[F], F]:
+    """Like `windlass_queue.Enqueueable.on_failure`, for a task. Write `@on_failure(task)` above a plain function.
+
+    The function gets all arguments of the task without its context, or none if it has no parameters. It is no task
+    itself, so it has the server's default attempts, and Django sends no signals for it.
+    """
+    check_task(task)
+
+    def declare(function: F) -> F:
+        decode = decode_arguments if signature_of(function).parameters else lambda _: ((), {})
+        windlass_of(entry_for(task.backend))._declare_hook([task.module_path], task.queue_name, function, decode)
+        return function
+
+    return declare

@@ -15,18 +15,22 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, NoReturn
 
-from .._client import Enqueueable, Feed, Prepared, Receipt, Search, redirect
+from .._client import BulkAct, Enqueueable, Feed, Prepared, Receipt, Search, redirect
 from .._core import (
     DEFAULT_EXCHANGE,
+    ENDED_HEADER,
     KEEP_EXPIRY_HEADER,
+    SUBJECT_HEADER,
     Cost,
     OutgoingJob,
     OutgoingSignal,
     RunningJob,
     encode_json,
     loads_marked,
+    unique_key,
 )
-from .._errors import WindlassError
+from .._declarations import hook_kind
+from .._errors import WindlassError, ignoring
 from .._execution import Outcome, topic_matches
 from .._quantities import Duration, milliseconds, time_of
 from .._steps import Key
@@ -52,10 +56,11 @@ class Fake(Runner):
     - It passes payloads and results through JSON, and delivers messages to subscribers.
     - It records a job at the call and does not use its `tx`, so a rollback changes nothing. Only a
       rollback of Django's transaction or savepoint removes the job.
-    - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
-      `pause` and `resume`.
+    - It supports delays, workflows, batches, steps, signals, failure hooks, the methods of a `Handle`, `find`,
+      `by_key`, `purge`, `pause`, `resume`, and `list_jobs` and the other methods that select jobs.
     - It keeps output and progress. `follow` raises `TimeoutError` after the last event of a job that has not ended.
     - It imitates no automatic retries, priorities, expiry, limits or schedules. A filter raises `RuntimeError`.
+    - A failed attempt makes its job dead, and so starts the failure hook. A child always inherits its parent's group.
     - Every budget has room. `costs` lists what the steps have drawn.
     - It records a job even if its unique key is held. `find` returns the newest such job, and ignores `for_`.
     - It records `publish_many` and counts every message as routed, but streams need `windlass_server`.
@@ -120,6 +125,8 @@ class Store:
             #: Messages are routed when `run_all` knows the subscribers.
             self._unrouted: list[StoredJob] = []
             self._paused: set[str] = set()
+            #: Identifies the signals that were sent by unique key.
+            self._receipts: set[tuple[object, ...]] = set()
 
     def advance(self, ms: int) -> None:
         with self.lock:
@@ -191,7 +198,26 @@ class Store:
             self._waiting.remove(stored)
             stored.expiry_ms = None
             state = "dead" if stored.steps.entries or "windlass-workflow" in dict(stored.view["headers"]) else "expired"
-            stored.view.update(state=state, reason="the job expired before it started", ended_at=_now_ms())
+            self._end(stored, state, reason="the job expired before it started")
+
+    def _end(self, stored: StoredJob, state: str, **members: Any) -> None:
+        """Gives a job its final state, and enqueues its failure hook."""
+        view = stored.view
+        view.update(state=state, ended_at=_now_ms(), **members)
+        is_exempt = state == "succeeded" or "ended" in view or (state == "cancelled" and stored.skips_hook)
+        if is_exempt or not Handlers().has_hook(view["queue"], view["kind"]):
+            return
+        body, id = json.loads(stored.data), str(uuid.uuid4())
+        ended = {name: view[name] for name in ("id", "kind", "state", "reason")} | {"group": view["group"] or None}
+        headers = {
+            name: it for name, it in view["headers"] if name == SUBJECT_HEADER or not name.startswith("windlass-")
+        }
+        options = {name: body[name] for name in body.keys() & {"priority", "tags"}}
+        hook: OutgoingJob[Any] = OutgoingJob(
+            hook_kind(view["kind"]), body["payload"], queue=view["queue"], headers=headers, **options
+        )
+        self.record(hook, id, encode_json(hook._body() | {"headers": headers | {ENDED_HEADER: json.dumps(ended)}}))
+        view["hook"], self._jobs[hook.queue, id].view["ended"] = id, ended
 
     def take(self, handlers: Handlers) -> Call | None:
         with self.lock:
@@ -235,12 +261,13 @@ class Store:
             if outcome.action == "ack":
                 stored.output.close(None)
             attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
-            stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
-            stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
+            stored.view.update(attempts=[*stored.view["attempts"], attempt], result=body.get("result"))
+            self._end(stored, state, reason=body.get("error") or body.get("note", ""))
 
     def suspend(self, stored: StoredJob, names: list[str], due_ms: float) -> None:
         stored.steps.awaited, stored.steps.woken_by, stored.due_ms = names, "", due_ms
-        stored.view.update(state="ready", attempt=0, reason=f"waits for {', '.join(names)}")
+        errors = [failure["error"] for failure in map(stored.steps.failure_before, names) if failure]
+        stored.view.update(state="ready", attempt=0, reason="; ".join([f"waits for {', '.join(names)}", *errors]))
         self._waiting.append(stored)
 
     def signal(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
@@ -249,7 +276,7 @@ class Store:
             if (name, key) in stored.steps.receipts:
                 return False
             if stored.steps.get(name)["state"] != "signalled":
-                self._find_in_state(id, queue, "ready", "running", "dead")
+                stored.check_reads(name)
             is_new = stored.steps.signal(name, json.loads(data), self.advanced_ms, turn)
             stored.steps.receipts.add((name, key))
             self.wake_if_signalled(stored)
@@ -257,9 +284,24 @@ class Store:
 
     def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         with self.lock:
-            stored = self._find_in_state(id, queue, "ready", "running", "dead")
-            is_new = stored.steps.append(signal.name, json.loads(signal.data), signal.key, self.advanced_ms)
+            stored, receipt = self.stored(id, queue), (f"{signal.name}#", signal.key)
+            if receipt in stored.steps.receipts:
+                return False
+            stored.check_reads(receipt[0])
+            stored.steps.append(signal.name, json.loads(signal.data), self.advanced_ms)
+            stored.steps.receipts.add(receipt)
             self.wake_if_signalled(stored)
+            return True
+
+    def signal_holder(self, lookup: dict[str, Any], signal: OutgoingSignal, append: bool) -> bool:
+        queue, key = lookup["queue"], unique_key(lookup["kind"], lookup["unique"], lookup["payload"])
+        with self.lock:
+            if (receipt := (queue, key, append, signal.name, signal.key)) in self._receipts:
+                return False
+            if (id := self.find(lookup)) is None:
+                raise WindlassError(f"no job holds this unique key in the queue {queue}", "not_found", 404)
+            is_new = (self.append if append else self.signal)(id, queue, signal)
+            self._receipts.add(receipt)
             return is_new
 
     def steps(self, id: str, queue: str) -> list[dict[str, Any]]:
@@ -298,7 +340,9 @@ class Store:
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
             if stored.view["state"] != "running":
                 stored.view["progress"] = None
-            return stored.view | ({"state": "scheduled"} if is_delayed else {})
+            if not is_delayed:
+                return dict(stored.view)
+            return stored.view | {"state": "scheduled", "waiting_for": self._flows.waiting_for(stored)}
 
     async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
         return self.get(id, queue, wait)
@@ -344,6 +388,7 @@ class Store:
 
     def request_cancellation(self, stored: StoredJob, *, compensates: bool = True) -> None:
         """Cancels a job that is waiting, running or dead."""
+        stored.skips_hook |= not compensates or stored.view["state"] == "dead"
         if not compensates:
             stored.on_cancel = None
             self._flows.terminate_children(stored)
@@ -360,13 +405,13 @@ class Store:
         if stored in self._waiting:
             self._waiting.remove(stored)
         if stored.on_cancel != "wake":
-            stored.view.update(state="cancelled", ended_at=_now_ms())
+            self._end(stored, "cancelled")
             return
         stored.on_cancel, stored.due_ms = "woken", self.advanced_ms
         stored.steps.cancel(self.advanced_ms)
         stored.view.update(state="ready", attempt=0, reason="", ended_at=None)
         self._waiting.append(stored)
-        self._flows.cancel_children(stored)
+        self._flows.end_children(stored)
 
     def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
         with self.lock:
@@ -389,7 +434,7 @@ class Store:
                 raise conflict(f"job {id} had steps or a workflow, and was cancelled")
             if stored not in self._waiting:
                 self._waiting.append(stored)
-            stored.due_ms = self.advanced_ms
+            stored.due_ms, stored.skips_hook = self.advanced_ms, False
             stored.view.update(state="ready", reason="", ended_at=None)
             if reset_attempts:
                 stored.view["attempt"] = 0
@@ -402,11 +447,36 @@ class Store:
                 if its_queue == queue and (stored.view["state"] == "ready" or (all and stored.view["ended_at"]))
             ]
             for key in purged:
-                # The job's workflow counts it as cancelled.
-                if (view := self._jobs.pop(key).view)["state"] != "succeeded":
-                    view.update(state="cancelled", ended_at=_now_ms())
+                self._remove(key)
             self._waiting = [stored for stored in self._waiting if stored.view["queue"] != queue]
             return len(purged)
+
+    def delete(self, id: str, queue: str) -> None:
+        with self.lock:
+            stored = self._find_in_state(id, queue, "ready", "succeeded", "dead", "cancelled", "expired")
+            self._remove((queue, id))
+            if stored in self._waiting:
+                self._waiting.remove(stored)
+            self._flows.settle()
+
+    def _remove(self, key: tuple[str, str]) -> None:
+        # The job's workflow counts it as cancelled.
+        if (view := self._jobs.pop(key).view)["state"] != "succeeded":
+            view.update(state="cancelled", ended_at=_now_ms())
+
+    def change_all(self, search: Search, act: BulkAct) -> int:
+        if act == "retry" and search.state is None:
+            search = dataclasses.replace(search, state="dead")
+        change = partial(self.retry, reset_attempts=False) if act == "retry" else getattr(self, act)
+        count = 0
+        with self.lock:
+            for view in itertools.chain(*self.pages(search)):
+                # The operation skips the jobs in other states, even if a single request could change them.
+                if (act, view["state"]) not in (("cancel", "dead"), ("retry", "ready")):
+                    with ignoring("conflict"):
+                        change(view["id"], view["queue"])
+                        count += 1
+        return count
 
     def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
         if search.filter is not None:

@@ -21,6 +21,7 @@ from ._fake_steps import conflict
 #: The effect of each kind of edge once the earlier node has ended. A missing state means waiting.
 _EDGES = {
     "success": {"succeeded": "go", "cancelled": "cancelled", "skipped": "skipped"},
+    "first_failure": {"succeeded": "go"},
     "end": dict.fromkeys(("succeeded", "dead", "cancelled", "skipped"), "go"),
     "death": {"dead": "go", **dict.fromkeys(("succeeded", "cancelled", "skipped"), "skipped")},
 }
@@ -113,6 +114,8 @@ class _Workflow:
     ends_dead: bool = False
     #: The job that was woken for its compensation after it had started the workflow.
     woken_parent: StoredJob | None = None
+    #: The id of the job whose failure has ended the workflow for a parent with `first_failure`.
+    first_failed: str | None = None
 
     @property
     def is_cancelled(self) -> bool:
@@ -179,7 +182,8 @@ class FakeFlows:
     def _advance(self, workflow: _Workflow) -> bool:
         has_changed = False
         if not workflow.is_cancelled and workflow.deadline_ms <= self._store.advanced_ms:
-            self._cancel(workflow, "deadline", error="the workflow has passed its deadline")
+            stop = self._abandon if workflow.parent else self._cancel
+            stop(workflow, "deadline", error="the workflow has passed its deadline")
             has_changed = True
         for node in (node for node in workflow.regular_nodes() if node.unstarted == "held"):
             verdicts = {workflow.nodes[edge["node"]].verdict(edge["on"]) for edge in node.body["after"]}
@@ -240,7 +244,11 @@ class FakeFlows:
             return False
         job, parent = workflow.parent
         node = workflow.nodes[parent["node"]]
-        verdict = "cancelled" if workflow.is_cancelled else node.verdict(parent["on"])
+        if parent["on"] == "first_failure" and not workflow.is_cancelled and self._stop_at_failure(workflow, node):
+            return True
+        verdict = node.verdict(parent["on"])
+        if workflow.is_cancelled:
+            verdict = "held" if workflow.ends_dead and self._can_run(workflow) else "cancelled"
         has_ended = job.view["state"] in ("succeeded", "cancelled")
         if verdict == "held" and not has_ended:
             return False
@@ -248,7 +256,11 @@ class FakeFlows:
         if has_ended:
             self._cancel(workflow)
         elif verdict != "go":
-            self._deliver(job, parent["step"], {"error": "the batch was cancelled"})
+            failure = workflow.failure or _CANCELLED
+            error = failure["error"] or "a job of the batch was cancelled"
+            self._deliver(
+                job, parent["step"], {"cause": failure["cause"], "job": workflow.first_failed, "error": error}
+            )
         else:
             try:
                 self._deliver(
@@ -258,7 +270,24 @@ class FakeFlows:
                 self._deliver(job, parent["step"], {"error": str(error)})
         return True
 
+    def _stop_at_failure(self, workflow: _Workflow, node: _Node) -> bool:
+        """Cancels the other jobs if one has failed, and returns whether that is so."""
+        if (
+            failed := next((it.view for it in node.members if it.view["state"] in ("dead", "cancelled")), None)
+        ) is None:
+            return False
+        workflow.first_failed = failed["id"]
+        self._abandon(workflow, failed["state"], failed["reason"] if failed["state"] == "dead" else "")
+        return True
+
+    def _abandon(self, workflow: _Workflow, cause: str, error: str) -> None:
+        """Cancels the jobs of a parent, also the dead ones. The parent gets its signal once they have stopped."""
+        workflow.failure, workflow.ends_dead = {"cause": cause, "node": None, "error": error}, True
+        self._cancel_nodes(workflow, workflow.regular_nodes(), compensates=True)
+
     def _enqueue(self, workflow: _Workflow, node: _Node, job: OutgoingJob[Any], body: dict[str, Any]) -> None:
+        if workflow.parent and "group" not in body and (group := workflow.parent[0].view["group"]):
+            job, body = dataclasses.replace(job, group=group), body | {"group": group}
         id, place = str(uuid.uuid4()), f"{workflow.id}/{list(workflow.nodes).index(node.name)}/{len(node.members)}"
         headers = body.get("headers", {}) | {"windlass-workflow": place}
         self._store.record(dataclasses.replace(job, id=id), id, encode_json(body | {"headers": headers}))
@@ -360,7 +389,12 @@ class FakeFlows:
             if member.view["state"] in states:
                 self._store.request_cancellation(member, compensates=compensates)
 
-    def cancel_children(self, job: StoredJob) -> None:
+    def cancel_children(self, job: Leased, step: str) -> None:
+        with self._settled():
+            if (workflow := self._workflows.get(f"{job.id}:{step}")) and workflow.parent and not workflow.is_cancelled:
+                self._abandon(workflow, "cancelled", "")
+
+    def end_children(self, job: StoredJob) -> None:
         """Ends the children of a woken job. Its compensation may use their names again."""
         for workflow in self._children.get(job, ()):
             self._end_for_good(workflow)
@@ -436,6 +470,26 @@ class FakeFlows:
 
     def steps(self, job: Leased) -> list[dict[str, Any]]:
         return self._store.steps(job.id, job.queue)
+
+    def waiting_for(self, job: StoredJob) -> list[dict[str, Any]]:
+        """Returns the member `waiting_for` of a job's view."""
+        views = []
+        for name in job.steps.awaited:
+            wait, children = job.steps.get(name), self._workflows.get(f"{job.view['id']}:{name}")
+            view = {"type": wait.get("type", "signal"), "name": name, "signals": wait.get("signals", ())}
+            if children is not None:
+                (node,) = children.nodes.values()
+                states = [it.view["state"] for it in node.members]
+                view.update(type="children", workflow=children.id, reason=node.view()["reason"])
+                view.update(pending=states.count("ready") + states.count("running"), dead=states.count("dead"))
+            elif view["type"] == "step_retry":
+                view.update(
+                    {"failures": 0, "error": ""} | job.steps.failure_before(name), name=wait["step"], signal=name
+                )
+            if (until := children.deadline_ms if children else wait.get("deadline", math.inf)) < math.inf:
+                view["until"] = time.time() * 1000 + until
+            views.append(view)
+        return views
 
     def now_ms(self) -> int:
         return int(time.time() * 1000) + self._store.advanced_ms

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from .._client import Backend, Receipt
 from .._core import (
     CANCELLED_AT_HEADER,
+    GROUP_HEADER,
     ON_CANCEL_HEADER,
     PROGRESS_HEADER,
     STEP_ORDER_HEADER,
@@ -19,7 +20,7 @@ from .._core import (
 )
 from .._execution import runs_alone
 from ._fake_output import FakeOutput
-from ._fake_steps import FakeSteps
+from ._fake_steps import FakeSteps, conflict
 
 #: The server's default.
 _MAX_ATTEMPTS = 20
@@ -41,6 +42,8 @@ class StoredJob:
     on_cancel: str | None = None
     #: Whether the job was cancelled while it ran.
     is_cancelling: bool = False
+    #: Whether its cancellation starts no failure hook, because it was terminated or already dead.
+    skips_hook: bool = False
     #: The value of `advanced_ms` from which the job no longer starts for the first time.
     expiry_ms: float | None = None
 
@@ -48,6 +51,18 @@ class StoredJob:
 
     def runs_alone(self) -> bool:
         return runs_alone(self.view["attempt"] + 1, json.loads(self.data).get("max_attempts", _MAX_ATTEMPTS))
+
+    def check_reads(self, signal: str) -> None:
+        """Raises if the job will never read the signal. The name of a series ends with `#`."""
+        steps, state = self.steps, self.view["state"]
+        if state in ("succeeded", "expired", "cancelled"):
+            raise conflict(f"job {self.view['id']} is {state}", "cancelled" if state == "cancelled" else "ended")
+        if self.is_cancelling:
+            is_interrupted = self.on_cancel != "wake" or signal in steps.signals_of(steps.open_waits())
+        else:
+            is_interrupted = signal in steps.interrupted - steps.signals_of(steps.awaited)
+        if is_interrupted:
+            raise conflict(f"job {self.view['id']} was cancelled", "cancelled")
 
     def start(self, flows: Flows) -> RunningJob:
         body = json.loads(self.data)
@@ -61,7 +76,7 @@ class StoredJob:
         steps |= {PROGRESS_HEADER: ""} if self.view.get("last_progress") else {}
         steps |= {STEP_ORDER_HEADER: ""} if self.steps.is_ordered else {}
         steps[CANCELLED_AT_HEADER] = str(self.steps.cancelled_at)
-        group = {"windlass-group": body["group"]} if "group" in body else {}
+        group = {GROUP_HEADER: body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
         return RunningJob(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from .._core import place_in_series
 from .._errors import WindlassError
-from .._steps import Key
+from .._steps import FAILED, Key
 
 
 @dataclasses.dataclass(eq=False)
@@ -22,6 +22,8 @@ class FakeSteps:
     #: The wait whose signal has last woken the job.
     woken_by: str = ""
     cancelled_at: float = 0
+    #: The signals and series that the job was waiting for when it was cancelled.
+    interrupted: set[str] = dataclasses.field(default_factory=set)
     #: Whether a request has had `not_before_ms`. Its value is not needed, because each new time is the highest.
     is_ordered: bool = False
     #: The names and idempotency keys of the signals so far. The name of a series ends with `#`.
@@ -36,7 +38,20 @@ class FakeSteps:
         return self._last_time
 
     def cancel(self, now_ms: int) -> None:
-        self.cancelled_at = self._time(now_ms)
+        self.cancelled_at, self.interrupted = self._time(now_ms), self.signals_of(self.open_waits())
+        self.awaited = ()
+
+    def open_waits(self) -> list[str]:
+        return [key.name for key, entry in self.entries.items() if entry["state"] == "suspended"]
+
+    def failure_before(self, wait: str) -> dict[str, Any]:
+        """Returns the failure of the step whose backoff this wait is, and an empty one for any other wait."""
+        value = self.entries.get(Key("steps", self.get(wait).get("step", "")), {}).get("value")
+        return value.get(FAILED, {}) if isinstance(value, dict) else {}
+
+    def signals_of(self, waits: Sequence[str]) -> set[str]:
+        """Returns the names of the signals that end these waits. The name of a series ends with `#`."""
+        return {re.sub(r"#\d+$", "#", it) for wait in waits for it in (wait, *self.get(wait).get("signals", ()))}
 
     def get(self, wait: str) -> dict[str, Any]:
         return self.entries.get(Key("waits", wait), {"state": None})
@@ -75,7 +90,7 @@ class FakeSteps:
         deadline = min(body.get("until_ms", math.inf) - time.time() * 1000, now_ms + body.get("timeout_ms", math.inf))
         begun = {"state": "suspended", "value": None, "deadline": deadline, "at": self._time(now_ms)}
         if (wait := self.entries.setdefault(key, begun))["state"] == "suspended":
-            wait["signals"] = signals
+            wait.update(signals=signals, type=body.get("type", "signal"), step=body.get("step", ""))
             arrived = [(self.get(it)["at"], it) for it in signals if self.get(it)["state"] == "signalled"]
             at, first = min(arrived, default=(math.inf, ""))
             if first and (wait is begun or at < wait["deadline"]):
@@ -97,7 +112,7 @@ class FakeSteps:
         if (wait := self.get(name))["state"] == "signalled":
             return False
         if wait["state"] == "timed_out" or wait.get("deadline", math.inf) <= now_ms:
-            raise conflict(f"the wait {name!r} has timed out")
+            raise conflict(f"the wait {name!r} has timed out", "timed_out")
         value = {"signal": name, "value": value} if wait.get("signals") else value
         self.entries[Key("waits", name)] = {
             "state": "signalled",
@@ -107,18 +122,14 @@ class FakeSteps:
         }
         return True
 
-    def append(self, series: str, value: Any, key: str, now_ms: int) -> bool:
-        """Returns whether the idempotency key is new."""
-        if (receipt := (f"{series}#", key)) in self.receipts:
-            return False
-        if self._is_closed(receipt[0]):
-            raise conflict("the job has closed this series")
-        self.receipts.add(receipt)
+    def append(self, series: str, value: Any, now_ms: int) -> None:
+        if self._is_closed(f"{series}#"):
+            raise conflict("the job has closed this series", "ended")
         while True:
             # A single signal may already have the next name.
             self._counts[series] += 1
             if self.signal(f"{series}#{self._counts[series]}", value, now_ms):
-                return True
+                return
 
     def wakes(self, name: str) -> bool:
         """Whether a wait has a signal or was reset, or its series has passed it, as after the reset of a loop."""
@@ -130,5 +141,7 @@ class FakeSteps:
         )
 
 
-def conflict(detail: str) -> WindlassError:
-    return WindlassError(detail, "conflict", 409)
+def conflict(detail: str, reason: str = "conflict") -> WindlassError:
+    error = WindlassError(detail, "conflict", 409)
+    error.reason = reason
+    return error

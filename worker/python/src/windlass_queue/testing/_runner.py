@@ -55,6 +55,14 @@ class Handlers:
                 merged[name] = {"topics": sorted(topics), "filter": declared["filter"]}
         return dict(sorted(merged.items()))
 
+    def has_hook(self, queue: str, kind: str) -> bool:
+        def is_declared() -> bool:
+            return any(kind in app._declarations.hooks for app in self.apps())
+
+        if is_declared() and len(self._matches(queue, kind)) > 1:
+            gc.collect()  # The hook may belong to an object of an earlier test.
+        return is_declared()
+
     def find(self, queue: str, kind: str) -> tuple[Windlass, Handler] | None:
         if len(self._matches(queue, kind)) > 1:
             gc.collect()  # An object of an earlier test may still be in a reference cycle.

@@ -19,6 +19,7 @@ from typing import Any
 
 from .._client import WAIT_MAX, Prepared, Receipt, Server, redirect
 from .._core import OutgoingJob, RunningJob, in_thread
+from .._declarations import hooks_request
 from .._errors import Unreachable, ignoring
 from .._execution import RELEASED, Outcome, runs_alone
 from .._quantities import Duration, milliseconds
@@ -115,8 +116,8 @@ def _read_url(process: subprocess.Popen[bytes], binary: str) -> str:
 class LocalServer(Runner):
     """A real server. Its clock stands still until `advance` moves it, and no job runs until `Runner.run_all`.
 
-    - The subscriptions of all `Windlass` objects are stored. For other declarations, such as budgets, call
-      `jobs.apply()`.
+    - The subscriptions and failure hooks of all `Windlass` objects are stored. For other declarations, such as
+      budgets, call `jobs.apply()`.
     - `result()` of a job that has not run raises `TimeoutError` after 5 s, unless a worker serves its queue by then.
     - Job timeouts follow the real time. A job with `run_at` moves the clock on by the real time that has passed.
     """
@@ -173,7 +174,10 @@ class LocalServer(Runner):
 
     def _take_ready(self, handlers: Handlers) -> Call | None:
         known = [handler for app in handlers.apps() for handler in app._handlers.all()]
+        hooked = {kind for app in handlers.apps() for kind in app._declarations.hooks}
         for queue in (queue["name"] for queue in self.request("GET", "/queues")):
+            # The jobs of schedules and of other processes have not passed `_prepare_for`.
+            self._backend.declare_hooks({(queue, kind) for kind in hooked})
             kinds = [kind for it in known if it.queue == queue or not it.is_subscriber for kind in it.kinds]
             for first in self._fetch(queue, kinds, 1):
                 try:
@@ -224,6 +228,8 @@ class _Backend(Server):
         super().__init__(Settings((url,), timeout=_TIMEOUT))
         self._lock = threading.Lock()
         self._subscriptions: dict[str, Any] = {}
+        #: The queues and kinds whose failure hooks are stored.
+        self._hooks: set[tuple[str, str]] = set()
         self._needs: set[tuple[str, ...]] = {()}
         #: The first and the last time at which the current wait for a job has found no worker.
         self._unserved: dict[str, tuple[float, float]] = {}
@@ -236,7 +242,7 @@ class _Backend(Server):
 
     def request(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Lets workflows finish their background work before and after a request that concerns them."""
-        if not re.match(r"/workflows/|/jobs/[^/]+/(cancel|terminate)", path):
+        if not re.match(r"/workflows/|/jobs/[^/]+/(cancel|terminate|children/)", path):
             return super().request(method, path, body, **options)
         self._flows.settle()
         response = super().request(method, path, body, **options)
@@ -297,6 +303,7 @@ class _Backend(Server):
 
     def _prepare_for(self, outgoing: Iterable[OutgoingJob[Any]]) -> None:
         jobs = list(outgoing)
+        self.declare_hooks({(job.queue, job.kind) for job in jobs if job.topic is None})
         with self._lock:
             self._needs.update(tuple(sorted(job.needs)) for job in jobs)
             if any(job.topic is not None for job in jobs):
@@ -306,6 +313,14 @@ class _Backend(Server):
             if behind_ms > 0 and any(job.run_at is not None for job in jobs):
                 self.advance(behind_ms)
                 self._clock_ms += behind_ms
+
+    def declare_hooks(self, places: set[tuple[str, str]]) -> None:
+        """Stores the failure hook for each pair of a queue and a kind, if the application has one."""
+        for queue, kind in places - self._hooks:
+            if Handlers().has_hook(queue, kind):
+                declaration = hooks_request(queue, [kind])
+                self.request("POST", declaration.path, declaration.body)
+                self._hooks.add((queue, kind))
 
     def _subscribe(self) -> None:
         """The application may be imported after the server has started, so this is done before each message."""

@@ -8,6 +8,19 @@ from django.db import connection
 from django.tasks import task
 
 from windlass_queue import Windlass, current_job
+from windlass_queue.django import on_failure
+
+released = []
+
+
+@task(takes_context=True)
+def reserve(context, order, *, note):
+    raise ValueError("out of stock")
+
+
+@on_failure(reserve)
+def release(order, note):
+    released.append((order, note, current_job().ended.state))
 
 
 @task
