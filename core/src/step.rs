@@ -8,6 +8,7 @@
 //! twin (see `names::twin`). That key exists only while the other one does.
 
 pub(crate) mod names;
+mod receipt;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use windlass_protocol::budget::WAIT_PREFIX;
 pub use windlass_protocol::step::{StepFailure, first_signal};
 
+pub use self::receipt::Receipt;
 use crate::id::{InvalidName, JobId};
 use crate::job::Payload;
 use crate::limits;
@@ -78,9 +80,9 @@ pub enum StepAction {
     Signal {
         /// The value.
         value: Payload,
-        /// Whether the signal comes from the job's children, and so needs no free space. A dead job keeps
-        /// every signal for its retry.
-        even_if_dead: bool,
+        /// Whether the signal comes from the job's children. It then needs no free space, and also reaches a
+        /// job that was cancelled.
+        is_from_children: bool,
     },
     /// Replaces the value of a signal of a waiting or dead job. The reply is `Done(1)`.
     Replace(Payload),
@@ -152,6 +154,9 @@ pub struct StepCommand {
     pub(crate) options: StepOptions,
     /// Whether the store has room for new work. The driver fills it in.
     pub(crate) has_room: bool,
+    pub(crate) receipt: Option<Receipt>,
+    /// Whether the store has the receipt. The driver fills it in.
+    pub(crate) has_receipt: bool,
 }
 
 impl StepCommand {
@@ -182,7 +187,15 @@ impl StepCommand {
             other => other.value().map_or(Ok(()), validate_value)?,
         }
         let (stored, options) = (StoredSteps::new(), StepOptions::default());
-        Ok(StepCommand { name: String::new(), action, stored, options, has_room: true })
+        Ok(StepCommand {
+            name: String::new(),
+            action,
+            stored,
+            options,
+            has_room: true,
+            receipt: None,
+            has_receipt: false,
+        })
     }
 
     /// Sets the options.
@@ -215,6 +228,11 @@ impl StepCommand {
         let others = options.abandon.iter().chain(&options.close).map(String::as_str);
         loops.into_iter().map(|(name, _)| name).chain(others).try_for_each(validate_name)?;
         Ok(StepCommand { options, ..self })
+    }
+
+    /// Sets the receipt of a signal.
+    pub fn set_receipt(&mut self, receipt: Option<Receipt>) {
+        self.receipt = receipt;
     }
 
     /// Returns the names whose records the command needs.
@@ -303,7 +321,7 @@ fn validate_waits(waits: &[OpenWait]) -> Result<(), InvalidName> {
     waits.iter().try_for_each(validate_wait)
 }
 
-fn validate_wait(OpenWait { name, signals, timeout_ms, .. }: &OpenWait) -> Result<(), InvalidName> {
+fn validate_wait(OpenWait { name, signals, timeout_ms, step, .. }: &OpenWait) -> Result<(), InvalidName> {
     let max = limits::AWAITED_SIGNALS_MAX;
     if *timeout_ms > Some(limits::DELAY_MS_MAX) {
         return Err(InvalidName("a timeout must be at most ten years".to_owned()));
@@ -311,7 +329,7 @@ fn validate_wait(OpenWait { name, signals, timeout_ms, .. }: &OpenWait) -> Resul
     if signals.len() > max || signals.contains(name) {
         return Err(InvalidName(format!("a wait takes 1 to {max} signals, with other names than its own")));
     }
-    signals.iter().chain([name]).try_for_each(|name| validate_name(name))
+    signals.iter().chain([name]).chain(step).try_for_each(|name| validate_name(name))
 }
 
 fn validate_value(value: &Payload) -> Result<(), InvalidName> {
@@ -368,6 +386,15 @@ impl StepOwner {
             found.insert(name, record);
         }
         Ok(found)
+    }
+
+    /// Reads the value of a saved step.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store fails or is damaged.
+    pub fn saved(self, store: &(impl Reads + ?Sized), name: &str) -> Result<Option<Payload>, ReadError> {
+        let mut records = self.read(store, [name].into_iter())?.into_values();
+        Ok(records.find(|record| record.state == StepState::Saved).and_then(|record| record.value))
     }
 
     /// Reads up to `limit` steps, starting with the name `from`. The queue must be flushed first, so that the

@@ -93,7 +93,7 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
         Some(BodyDoc::Json(schema))
             if matches!(
                 &*schema.name(),
-                "NewJob" | "NewJobs" | "NewMessage" | "NewMessages" | "NewWorkflow"
+                "NewJob" | "NewJobs" | "NewMessage" | "NewMessages" | "NewWorkflow" | "SignalByKey"
             ) =>
         {
             parameters.push(idempotency_key());

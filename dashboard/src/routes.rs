@@ -140,9 +140,12 @@ pub const ROUTES: &[Route] = &[
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
         doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422]))
     .of(Operation::SearchJobs),
-    // These four routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
+    // These five routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
     route!(Post Look "/api/v1/jobs/find" => api::jobs::find,
         doc("jobs", "route.find").body::<JobBody<'_>>().returns::<JobView>().errors(&[404])),
+    route!(Post Enqueue "/api/v1/jobs/signal" => steps::signal_by_key,
+        doc("steps", "route.signal_by_key").body::<steps::SignalByKeyBody<'_>>().returns::<SignalSent>()
+            .errors(&[404, 409])),
     route!(Post Look "/api/v1/jobs/wait" => wait_many::wait_for_jobs,
         doc("jobs", "route.wait_many").body::<wait_many::WaitForJobs>().returns::<wait_many::EndedJobs>()),
     route!(Post Look "/api/v1/jobs/follow" => output::follow_many,
@@ -212,6 +215,8 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/wake" => steps::wake,
         doc("steps", "route.wake").body::<steps::LateCallBody>().returns::<ops::JobWoken>()
             .errors(&[404, 409])),
+    route!(Post Work "/api/v1/jobs/{id}/children/{name}/cancel" => steps::cancel_children,
+        doc("steps", "route.children_cancel").body::<work::LeaseBody>().returns::<Count>().errors(&[409])),
     call!(Post "/api/v1/step-failures/reset" => ResetFailures,
         doc("steps", "route.failures_reset").body::<ops::ResetFailures>()),
     call!(Get "/api/v1/time" => GetTime, doc("steps", "route.time")),

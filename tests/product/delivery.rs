@@ -4,6 +4,7 @@
 mod attempt_log;
 mod conformance;
 mod credit;
+mod endings;
 mod enqueues;
 mod hooks;
 mod incidents;

@@ -6,13 +6,16 @@ mod children;
 mod compensation;
 mod descendants;
 mod failures;
+mod fan_outs;
 mod features;
 mod graphs;
+mod hooks;
 mod order;
 pub(crate) mod parents;
 mod progress;
 mod races;
 mod signals;
+mod signals_by_key;
 mod steps;
 mod storage;
 
@@ -62,6 +65,28 @@ impl ApiServer {
         options["kind"] = json!(kind);
         self.ok("POST /jobs", &options);
         self.take(kind)
+    }
+
+    /// Runs a command of the program against the server, and returns its output.
+    #[track_caller]
+    fn command(&self, line: &str) -> String {
+        let mut command = std::process::Command::new(windlass_tests::process::binary());
+        let output =
+            command.args(line.split(' ')).args(["--server", &self.server.address()]).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Returns the HTML of a page of the dashboard.
+    #[track_caller]
+    fn page(&self, path: &str) -> String {
+        windlass_tests::http::send(self.server.http, "GET", path, &[], b"").unwrap().body
+    }
+
+    /// Returns the API for a new token with this role. The first must be an admin's.
+    #[track_caller]
+    fn token(api: &Api, role: &str) -> Api {
+        api.with_token(text(&api.ok("POST /tokens", &json!({"name": role, "role": role}))["secret"]))
     }
 
     /// Adds one job for each payload to a batch, in the queue `default` and with the kind `member`.

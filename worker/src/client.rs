@@ -49,7 +49,7 @@ pub use follower::Follower;
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
 pub(crate) use retries::PausedTimeouts;
-pub use signals::SignalOptions;
+pub use signals::{KeyHandle, SignalOptions};
 pub use workflow_handle::WorkflowHandle;
 
 use crate::connection::connection_loop::CallInbox;

@@ -24,6 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument;
+use windlass_protocol::requests::ops::Call;
 use windlass_protocol::requests::{RetryAdvice, Subscribe};
 
 use crate::client::Client;
@@ -36,8 +37,8 @@ use credit_pool::CreditShare;
 use health::Health;
 use jobs::{WorkerJobs, WorkerParts};
 
-/// Delay before a failed topic subscription is retried.
-const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before a failed subscription or declaration is retried.
+const CALL_AGAIN: Duration = Duration::from_secs(1);
 /// Capacity of a control channel. At most two commands are ever sent: `Stop` and `StopNow`.
 pub(crate) const CONTROL_CAPACITY: usize = 4;
 
@@ -72,6 +73,7 @@ pub(crate) fn start(
             app.spawn(subscribe(member.clone(), wanted));
         }
     }
+    settings.failure_hooks.declare(&settings.subscription, &members, &app);
     let parts = WorkerParts {
         client: Client::of_members(&settings.targets, members.clone()).with_hooks(&settings.hooks),
         health: members.iter().map(|_| Health::default()).collect(),
@@ -108,21 +110,31 @@ pub(crate) fn start(
 /// expiry. Messages are lost without the subscription, so transient errors are retried for as long as the
 /// worker runs.
 async fn subscribe(client: Client, wanted: Subscribe) {
-    loop {
-        let pause = match client.call(wanted.clone()).await {
-            Ok(_) => match wanted.expires_ms {
-                Some(expires_ms) => Duration::from_millis(expires_ms / 4),
-                None => return,
-            },
-            Err(Error::Closed | Error::RuntimeEnded) => return,
-            Err(Error::BufferFull { .. }) => SUBSCRIBE_AGAIN,
-            Err(error) if error.retry() != RetryAdvice::Never => SUBSCRIBE_AGAIN,
-            Err(error) => {
+    while let Some(outcome) = call_until_final(&client, wanted.clone()).await {
+        match (outcome, wanted.expires_ms) {
+            (Ok(_), Some(expires_ms)) => tokio::time::sleep(Duration::from_millis(expires_ms / 4)).await,
+            (Ok(_), None) => return,
+            (Err(error), _) => {
                 let queue = &wanted.queue;
                 return log::error!(%queue, %error, "the queue could not subscribe to its topics");
             }
-        };
-        tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Repeats a call until it succeeds or fails for good. Returns `None` if the worker has ended.
+pub(crate) async fn call_until_final<C: Call + Clone>(
+    client: &Client,
+    call: C,
+) -> Option<Result<C::Output, Error>> {
+    loop {
+        match client.call(call.clone()).await {
+            Err(Error::Closed | Error::RuntimeEnded) => return None,
+            Err(Error::BufferFull { .. }) => {}
+            Err(error) if error.retry() != RetryAdvice::Never => {}
+            outcome => return Some(outcome),
+        }
+        tokio::time::sleep(CALL_AGAIN).await;
     }
 }
 

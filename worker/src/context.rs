@@ -207,6 +207,16 @@ impl JobCtx {
         self.headers().iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    /// Returns the job's [group](crate::Job::group).
+    pub fn group(&self) -> Option<&str> {
+        self.meta().group()
+    }
+
+    /// In a [failure hook](crate::WorkerBuilder::on_failure), returns the job that has ended.
+    pub fn ended(&self) -> Option<&crate::EndedJob> {
+        self.meta().run.ended.as_deref()
+    }
+
     /// Returns the job's [subject](crate::Job::subject).
     pub fn subject(&self) -> Option<&str> {
         self.header(windlass_protocol::job::header::SUBJECT).filter(|subject| !subject.is_empty())

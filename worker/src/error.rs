@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use windlass_protocol::id::{InvalidName, JobId};
 use windlass_protocol::job::JobState;
-use windlass_protocol::requests::{ApiError, ErrorCode, JobView, QueueFull, RetryAdvice, WorkflowView};
+use windlass_protocol::requests::{
+    ApiError, ErrorCode, ErrorReason, JobView, QueueFull, RetryAdvice, TooLate, WorkflowView,
+};
 
 /// An error from a client or a worker.
 #[derive(Debug, thiserror::Error)]
@@ -166,7 +168,7 @@ pub enum Error {
         source: serde_json::Error,
     },
     /// The function of a [step](crate::JobCtx::step) failed, or the jobs of
-    /// [`run_all`](crate::JobCtx::run_all) will have no results.
+    /// [`run_all`](crate::JobCtx::run_all) will have no results. See [`Error::child_failed`].
     #[error("step {name:?} failed: {source}")]
     Step {
         /// The name of the step.
@@ -254,6 +256,19 @@ impl Error {
             Error::QueueFull(_) => RetryAdvice::AfterRoom,
             Error::Unreachable { .. } => RetryAdvice::AfterOutage,
             _ => RetryAdvice::Never,
+        }
+    }
+
+    /// If the children of [`run_all`](crate::JobCtx::run_all) have failed, returns how.
+    pub fn child_failed(&self) -> Option<&crate::ChildFailed> {
+        if let Error::Step { source, .. } = self { source.downcast_ref() } else { None }
+    }
+
+    /// If a signal was refused because its job will never read it, returns why.
+    pub fn too_late(&self) -> Option<TooLate> {
+        match self {
+            Error::Server(ApiError { reason: Some(ErrorReason::TooLate(why)), .. }) => Some(*why),
+            _ => None,
         }
     }
 

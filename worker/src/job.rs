@@ -4,7 +4,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{JobSpec, Metadata, Payload, RunAt, validate_labels};
 use windlass_protocol::limits;
@@ -137,7 +136,8 @@ impl Job {
     }
 
     /// Puts the job into a group, such as a customer or tenant. The groups of a queue take turns, and each
-    /// can have its own [limits](crate::Client::set_group_limits). By default a job has no group.
+    /// can have its own [limits](crate::Client::set_group_limits). By default a job has no group, and a
+    /// [child](crate::JobCtx::run_all) has that of its parent; an empty group prevents that.
     pub fn group(mut self, group: impl Into<String>) -> Job {
         self.spec.options_mut().set_group(Some(group.into()));
         self
@@ -301,6 +301,10 @@ impl Job {
         &self.meta().headers
     }
 
+    pub(crate) fn spec(&self) -> &JobSpec {
+        &self.spec
+    }
+
     pub(crate) fn meta(&self) -> &Metadata {
         self.spec.meta()
     }
@@ -308,7 +312,7 @@ impl Job {
     /// Returns the id that was set or derived from the idempotency key, or `None` if the job has neither.
     pub fn given_id(&self) -> Option<JobId> {
         // This must match how the HTTP API derives the id of the first job in a request.
-        let by_key = || Some(derived_id(&format!("key {} 0 {}", self.queue, self.key.as_ref()?)));
+        let by_key = || Some(JobId::of_key(&self.queue, 0, self.key.as_ref()?));
         self.spec.id.or_else(by_key)
     }
 
@@ -425,13 +429,6 @@ pub(crate) fn new_id() -> JobId {
 /// Generates a random job id (UUIDv4).
 pub(crate) fn random_id() -> JobId {
     uuid_of(4, rand::random())
-}
-
-/// Derives a UUID version 8 (RFC 9562 §5.8) from 122 bits of the SHA-256 hash of `name`.
-pub(crate) fn derived_id(name: &str) -> JobId {
-    let mut id = [0; 16];
-    id.copy_from_slice(&Sha256::digest(name)[..16]);
-    uuid_of(8, id)
 }
 
 /// Sets the version and variant bits of a UUID.

@@ -199,6 +199,7 @@ pub mod outbox;
 pub mod platform;
 mod redirect;
 mod room;
+mod signal;
 mod slots;
 mod spans;
 mod steps;
@@ -226,7 +227,7 @@ pub use budget::{Budget, Cost};
 pub use client::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, BatchHandle, CLOSE_MAX, Client, ClientBuilder,
     Connection, ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, Follower,
-    GIVE_UP_AFTER_DEFAULT, IntoSchedule, JobHandle, Schedule, SignalOptions, WorkflowHandle,
+    GIVE_UP_AFTER_DEFAULT, IntoSchedule, JobHandle, KeyHandle, Schedule, SignalOptions, WorkflowHandle,
 };
 pub use context::{JobCtx, StopReason, Stopped};
 pub use defaults::Defaults;
@@ -241,7 +242,8 @@ pub use json::strict::Strict;
 pub use kind_names::check_derived_kind;
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
-pub use steps::{FirstSignal, StepRetries};
+pub use signal::{Signal, SignalName};
+pub use steps::{ChildFailed, FirstSignal, RunAllOptions, StepRetries};
 pub use stream::{StreamHandle, StreamReader};
 pub use verdict::{IntoVerdict, Verdict};
 /// Derives [`JobKind`] and [`IntoJob`] for a payload type. Values of the type can then be enqueued, and its
@@ -306,7 +308,7 @@ pub use worker::{
 pub use workflow::Workflow;
 
 pub use windlass_protocol::id::{JobId, QueueName, WorkerId, WorkflowId};
-pub use windlass_protocol::job::{JobState, Payload};
+pub use windlass_protocol::job::{EndedJob, JobState, Payload};
 pub use windlass_protocol::output::{JobProgress, JsonText, OutputContent, OutputEvent};
 pub use windlass_protocol::requests::{
     ApiError, DiskSpace, Enqueued, Erasure, ErasureCounts, ErasureState, ErrorCode, ErrorEffect,
@@ -317,10 +319,10 @@ pub use windlass_protocol::requests::{
     SkipReason, SourcedSetting, StartRate, Usage, WorkerView, ops,
 };
 pub use windlass_protocol::requests::{
-    BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,
-    StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, WorkflowNode, WorkflowNodeState,
-    WorkflowOptions, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState,
-    WorkflowSummary, WorkflowView,
+    BatchCounts, Edge, EdgeKind, FailureCause, PublishedMany, SignalSent, StepKind, StepState, StepView,
+    StreamChange, StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, TooLate, WaitingFor,
+    WorkflowNode, WorkflowNodeState, WorkflowOptions, WorkflowPage, WorkflowParent, WorkflowQuery,
+    WorkflowSpec, WorkflowState, WorkflowSummary, WorkflowView,
 };
 pub use windlass_protocol::retry::Backoff;
 pub use windlass_protocol::schedule::Overlap;

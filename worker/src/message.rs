@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::mpsc;
+use windlass_protocol::id::JobId;
 use windlass_protocol::id::QueueName;
 use windlass_protocol::job::Compare;
 use windlass_protocol::requests::{
@@ -15,7 +16,7 @@ use windlass_protocol::time::millis;
 use crate::client::{Client, Hooks};
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::{IntoJob, Job, derived_id, new_id};
+use crate::job::{IntoJob, Job, new_id};
 use crate::spans::Span;
 use crate::verdict::Verdict;
 use crate::worker::{RunningWorker, WorkerBuilder};
@@ -95,7 +96,7 @@ impl Message {
         if let Some(key) = key {
             // This must match how the HTTP API derives the id of a message.
             let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
-            job.id = Some(derived_id(&format!("key of {exchange} {routing_key} {key}")));
+            job.id = Some(JobId::derived(format!("key of {exchange} {routing_key} {key}")));
         }
         Client::allow_other_payload(client, &mut job);
         Ok(Publish { exchange, routing_key, job, must_route })

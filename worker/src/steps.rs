@@ -4,6 +4,7 @@
 //! *record* for each step, wait and signal of a job. A wait is *open* until a signal or its timeout *ends*
 //! it. In an *ordered* run, steps and waits return in the order of the times of their records.
 
+mod abandoned;
 mod activity;
 mod caught;
 mod children;
@@ -35,6 +36,7 @@ use windlass_protocol::requests::ops::SaveValue;
 use windlass_protocol::requests::{ErrorCode, Forgotten, StepKind, StepState};
 use windlass_protocol::step::StepFailure;
 
+pub use children::{ChildFailed, RunAllOptions};
 pub use failures::StepRetries;
 pub(crate) use run_state::Steps;
 use run_state::{RunState, Stored};
@@ -45,7 +47,7 @@ use crate::client::Client;
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::handler::BoxError;
-use crate::job::{derived_id, now};
+use crate::job::now;
 use crate::json;
 use crate::stop::StopLevel;
 use crate::verdict::{Verdict, explain};
@@ -399,8 +401,8 @@ impl JobCtx {
     /// `content` and the number of equal earlier additions, so a replay gets the same key.
     pub(crate) fn addition_key(&self, content: String) -> JobId {
         let step = CURRENT_STEP.try_with(String::clone).unwrap_or_default();
-        let addition = derived_id(&format!("{} {} {step:?} {content}", self.queue(), self.id()));
-        derived_id(&format!("{addition} {}", self.running().steps.state().count_addition(addition)))
+        let addition = JobId::derived(format!("{} {} {step:?} {content}", self.queue(), self.id()));
+        JobId::derived(format!("{addition} {}", self.running().steps.state().count_addition(addition)))
     }
 }
 

@@ -12,6 +12,7 @@
 //! instead ([`WorkerBuilder::connect_on`]).
 
 mod builder;
+mod failure_hooks;
 mod running;
 mod signals;
 mod until_signal;
@@ -50,6 +51,7 @@ pub(crate) struct WorkerSettings {
     pub(crate) subscription: Subscription,
     /// The topic subscriptions that the worker creates for its queues when it starts.
     pub(crate) subscriptions: Vec<Subscribe>,
+    pub(crate) failure_hooks: failure_hooks::FailureHooks,
     pub(crate) concurrency: u32,
     pub(crate) prefetch: bool,
     pub(crate) registry: Arc<HandlerRegistry>,

@@ -5,8 +5,8 @@
 use crate::failure::Cause;
 use crate::filter::Filter;
 use crate::job::{
-    HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, JobOptions, JobSpec, JobState, Metadata, Payload,
-    Stepping, header,
+    EndedJob, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, JobOptions, JobSpec, JobState, Json, Metadata,
+    Payload, Stepping, header,
 };
 use crate::requests::ops::{LastRuns, RunList};
 use crate::requests::schedules::{ScheduleRun, ScheduleSpec};
@@ -16,7 +16,7 @@ use crate::requests::*;
 pub const HIDDEN: &str = "(hidden)";
 
 /// The headers that contain only names, ids, times and flags.
-const PUBLIC_HEADERS: [&str; 20] = [
+const PUBLIC_HEADERS: [&str; 22] = [
     header::SUBJECT,
     header::GROUP,
     header::NEEDS,
@@ -26,11 +26,13 @@ const PUBLIC_HEADERS: [&str; 20] = [
     header::STREAM_OFFSET,
     header::WORKFLOW,
     header::STEPS,
+    header::HOOK,
     HEADER_SCHEDULE,
     HEADER_NOMINAL,
     HEADER_TRIGGER,
     "windlass-awaits",
     "windlass-waits",
+    header::WAIT_DETAILS,
     "windlass-woken-by",
     "windlass-on-cancel",
     "windlass-cancelled-at",
@@ -135,12 +137,28 @@ fn payload(payload: &mut Payload) {
 }
 
 fn metadata(meta: &mut Metadata) {
+    let ended = meta.run.ended.as_deref().cloned();
     let headers = std::mem::take(meta).to_headers().into_iter().filter(|(name, _)| is_public(name));
     headers.for_each(|(name, value)| meta.add_header(name, value));
+    if let Some(mut ended) = ended {
+        let EndedJob { reason, id: _, kind: _, state: _, group: _ } = &mut ended;
+        text(reason);
+        meta.run.ended = Some(Json::new(ended));
+    }
+}
+
+fn wait(wait: &mut WaitingFor) {
+    match wait {
+        WaitingFor::StepRetry { error, name: _, signal: _, failures: _, until: _ } => text(error),
+        WaitingFor::Children { reason, name: _, workflow: _, pending: _, dead: _, until: _ } => text(reason),
+        WaitingFor::Signal { name: _, signals: _, until: _ }
+        | WaitingFor::Sleep { name: _, until: _ }
+        | WaitingFor::Budget { name: _, reason: _ } => {}
+    }
 }
 
 fn job(job: &mut JobView) {
-    let last_cause = Cause::of(job);
+    let (last_cause, mut waits) = (Cause::of(job), job.waiting_for());
     #[rustfmt::skip]
     let JobView {
         kind, payload: input, attempts, result, reason, progress, meta,
@@ -167,6 +185,10 @@ fn job(job: &mut JobView) {
             *reason = cause.id().as_error();
         }
         _ => text(reason),
+    }
+    if !waits.is_empty() {
+        waits.iter_mut().for_each(wait);
+        job.set_waiting_for(&waits);
     }
 }
 

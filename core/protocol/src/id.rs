@@ -13,6 +13,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sha2::{Digest, Sha256};
 
 use crate::limits;
 use crate::time::Timestamp;
@@ -101,6 +102,20 @@ impl JobId {
         bytes[6] = (bytes[6] & 0x0f) | 0x70;
         bytes[8] = (bytes[8] & 0x3f) | 0x80;
         JobId(bytes)
+    }
+
+    /// Returns a UUID version 8 (RFC 9562 §5.8) that contains 122 bits of the SHA-256 hash of `name`.
+    pub fn derived(name: impl AsRef<[u8]>) -> JobId {
+        let mut id = [0; 16];
+        id.copy_from_slice(&Sha256::digest(name)[..16]);
+        id[6] = (id[6] & 0x0f) | 0x80;
+        id[8] = (id[8] & 0x3f) | 0x80;
+        JobId(id)
+    }
+
+    /// Returns the id of the job at `index` in a request with this idempotency key.
+    pub fn of_key(queue: &QueueName, index: usize, key: &str) -> JobId {
+        JobId::derived(format!("key {queue} {index} {key}"))
     }
 
     /// The time in a UUID version 7; `None` for an id of another kind.

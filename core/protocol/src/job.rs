@@ -5,6 +5,7 @@ pub mod amqp;
 mod chunk;
 pub mod dead_letter;
 mod group;
+mod hook;
 pub mod length;
 mod membership;
 mod metadata;
@@ -27,7 +28,8 @@ use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::validate_group;
-pub use membership::{Membership, OnCancel, Stepping};
+pub use hook::EndedJob;
+pub use membership::{Membership, OnCancel, Stepping, WaitDetail, WaitType};
 pub use metadata::{
     Compare, Empty, Envelope, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, Json, Metadata, RunState,
     Sparse, header,
@@ -254,12 +256,7 @@ impl JobSpec {
     /// [`InvalidName`] with a message that states the first violated rule.
     pub fn validate(&self, now: Timestamp) -> Result<(), InvalidName> {
         let refuse = |text: String| Err(InvalidName(text));
-        if self.kind.is_empty() || self.kind.len() > limits::KIND_BYTES_MAX {
-            return refuse(format!("a job kind must be 1 to {} bytes long", limits::KIND_BYTES_MAX));
-        }
-        if self.kind.chars().any(char::is_control) {
-            return refuse("the job kind must not contain control characters".to_owned());
-        }
+        validate_kind(&self.kind)?;
         if self.payload.data.len() > limits::PAYLOAD_BYTES_MAX {
             return refuse(format!(
                 "the payload has {} bytes, at most {} are allowed; store large data elsewhere and pass a reference",
@@ -288,6 +285,21 @@ impl JobSpec {
         options.validate()?;
         self.validate_unique()
     }
+}
+
+/// Checks the name of a job kind.
+///
+/// # Errors
+/// [`InvalidName`] with a message that states the violated rule.
+#[inline]
+pub fn validate_kind(kind: &str) -> Result<(), InvalidName> {
+    if kind.is_empty() || kind.len() > limits::KIND_BYTES_MAX {
+        return Err(InvalidName(format!("a job kind must be 1 to {} bytes long", limits::KIND_BYTES_MAX)));
+    }
+    if kind.chars().any(char::is_control) {
+        return Err(InvalidName("the job kind must not contain control characters".to_owned()));
+    }
+    Ok(())
 }
 
 impl JobOptions {

@@ -56,6 +56,8 @@ pub(crate) const LABEL_BYTES_MAX: usize = 64;
 pub const THROTTLE_MS_MAX: u64 = 24 * 3_600 * 1_000;
 /// The maximum number of job kinds with their own limits in one queue.
 pub const KIND_LIMITS_MAX: usize = 1_000;
+/// The maximum number of job kinds with a failure hook in one queue.
+pub const HOOKS_MAX: usize = 1_000;
 /// The maximum number of groups with waiting jobs in one queue. Each takes about 100 bytes of memory. While
 /// the limit is reached, jobs for new groups are refused.
 pub const GROUPS_MAX: usize = 2_000_000;

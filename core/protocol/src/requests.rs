@@ -26,7 +26,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 pub use deletion::{Deletion, DeletionCount};
-pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, RetryAdvice};
+pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, RetryAdvice, TooLate};
 pub use http_workers::{
     Crash, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, Leave, RenewLeases, Renewed,
     ReportOutcomes, ReportProgress, Timeouts, WorkCall, WorkRequest, WorkResponse, worker_from_text,
@@ -40,6 +40,7 @@ pub use jobs::show::{preview, show, suspended_at};
 pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
 pub use jobs::summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use jobs::update::JobUpdate;
+pub use jobs::waiting::WaitingFor;
 pub use ops::{Request, Response};
 pub use queues::group_setting::GroupSetting;
 pub use queues::length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
@@ -51,7 +52,8 @@ pub use queues::retention::{Retention, RetentionChange, RetentionView};
 pub use queues::setting_sources::DeclaredSettings;
 pub use queues::setting_sources::{SettingSource, SourcedSetting};
 pub use queues::settings::{
-    QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsReport, SettingsView,
+    HookChanges, QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsReport,
+    SettingsView,
 };
 pub use routing::declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use routing::messages::{
@@ -79,10 +81,10 @@ pub use view::{
     WorkerView, base64,
 };
 pub use workflows::{
-    BatchAdded, BatchAddition, BatchCounts, Edge, EdgeKind, NodeRef, NodeResults, NodeSpec, NodeWork,
-    ParentSpec, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowOptions, WorkflowPage,
-    WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowStarted, WorkflowState, WorkflowSummary,
-    WorkflowView,
+    BatchAdded, BatchAddition, BatchCounts, ChildrenFailed, Edge, EdgeKind, FailureCause, NodeRef,
+    NodeResults, NodeSpec, NodeWork, ParentSpec, WorkflowCounts, WorkflowNode, WorkflowNodeState,
+    WorkflowOptions, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowStarted,
+    WorkflowState, WorkflowSummary, WorkflowView,
 };
 
 pub use crate::failure::FailureId;

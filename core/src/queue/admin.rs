@@ -294,6 +294,11 @@ impl Queue {
             let run = &mut *job.meta_mut().run;
             (run.throttles, run.is_failed_task) = (0, false);
         }
+        let was_cancelled =
+            matches!(job.past.as_ref().and_then(|it| it.ended), Some((JobState::Cancelled, _)));
+        if was_cancelled && job.meta().run.skips_hook {
+            job.meta_mut().run.skips_hook = false;
+        }
         if let Some(options) = &mut job.options
             && options.expires_at.is_some_and(|at| at <= now.wall)
         {

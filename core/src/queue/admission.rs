@@ -108,7 +108,7 @@ impl Command {
                     // The step has had its effect, so it is stored. Its job may have to wait afterwards.
                     StepAction::Save(..) => true,
                     // The signal of a child workflow repeats stored results, and lets its parent finish.
-                    StepAction::Signal { even_if_dead: true, .. } => true,
+                    StepAction::Signal { is_from_children: true, .. } => true,
                     // A job that is suspended frees its steps only after it has got its signal.
                     _ => {
                         self.small_signal_bytes().is_some()

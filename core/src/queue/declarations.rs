@@ -4,6 +4,7 @@
 //! undoes no setting that protects jobs. It must not run jobs without a limit that it declares either, so the
 //! result says whether every such limit has a stored value.
 
+mod hooks;
 mod scoped;
 mod whole_queue;
 
@@ -11,13 +12,13 @@ use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::RequestId;
 use crate::requests::ops::{DeclarationOutcome, DeclarationResult, DeclareQueue, QueueDeclared};
-use crate::requests::{ApiError, ErrorCode};
+use crate::requests::{ApiError, ErrorCode, SettingsChange};
 use crate::time::Now;
 
 /// What the sender of declarations may store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Nothing, because it lacks the operator's role.
+    /// Only failure hooks, because it lacks the operator's role.
     Compare,
     /// What is safe for a starting worker.
     Start,
@@ -55,6 +56,8 @@ impl Declarations {
         };
         call.limits.unwrap_or_default().validate()?;
         call.retention.unwrap_or_default().validate()?;
+        SettingsChange::hooks(call.on_failure.iter().map(|(kind, hook)| (kind.clone(), Some(hook.clone()))))
+            .validate()?;
         for declared in &mut call.groups {
             declared.groups = declared.groups.trim().to_owned();
         }
@@ -70,10 +73,13 @@ impl Declarations {
         reply: RequestId,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        // Only this plan can be refused, so it is made before anything changes.
+        // Only these plans can be refused, so they are made before anything changes.
+        let (hooks, mut of_hooks) = hooks::plan(&queue.ended.hooks, self.mode, &self.call)?;
         let mut plan = scoped::Plan::new(queue, self.mode, &self.call).map_err(Refusal::BadGroups)?;
         let mut declarations = whole_queue::store(queue, now, self.mode, &self.call, fx);
         declarations.append(&mut plan.results);
+        declarations.append(&mut of_hooks);
+        queue.ended.hooks.replace(hooks, queue.record.no, fx);
         if self.mode != Mode::Compare {
             plan.store(queue, fx)?;
         }

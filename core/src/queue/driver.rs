@@ -341,7 +341,7 @@ impl<S: Shell> Driver<S> {
                 new.jobs.iter_mut().for_each(JobSpec::remove_membership);
             }
             Command::Step { known, step, .. } => {
-                (*known, step.stored) = (found.job, found.steps);
+                (*known, step.stored, step.has_receipt) = (found.job, found.steps, found.has_receipt);
                 step.has_room = self.gate.room() == Room::Ample;
             }
             Command::Purge { found: jobs, .. } => *jobs = found.purged,

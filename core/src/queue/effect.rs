@@ -6,7 +6,7 @@ use super::{Claimant, Presence};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
-use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView};
+use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView, TooLate};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, GroupNo};
 use crate::time::Timestamp;
@@ -243,10 +243,22 @@ pub enum Refusal {
         /// A hint about what the user can do instead.
         advice: &'static str,
     },
+    /// The job will never read the signal.
+    #[error("job {id} is {state}: {advice}")]
+    TooLate {
+        /// The job.
+        id: JobId,
+        /// Its state.
+        state: JobState,
+        /// The cause, for programs.
+        why: TooLate,
+        /// The cause, for people.
+        advice: &'static str,
+    },
     /// The queue already has the maximum number of groups with jobs.
     #[error("the queue has reached its limit of {0} groups with jobs; try again when some groups are empty")]
     TooManyGroups(usize),
-    /// The limits for a group or kind are invalid.
+    /// The limits for a group or kind, or the hooks of kinds, are invalid.
     #[error("{0}")]
     BadGroups(String),
     /// Another job holds the unique key. The whole batch is refused.
@@ -282,6 +294,7 @@ impl From<Refusal> for ApiError {
                 ErrorCode::Busy
             }
             Refusal::KeyReused(id) => return ApiError::key_reused(&format!("a different job ({id})")),
+            Refusal::TooLate { why, .. } => return ApiError::too_late(*why, refusal.to_string()),
             Refusal::OverLimit(error) => return ApiError::clone(error),
         };
         ApiError::new(code, refusal.to_string())

@@ -7,6 +7,7 @@ pub(super) mod ended_kinds;
 pub(super) mod events;
 pub(super) mod finished;
 pub(super) mod history;
+pub(super) mod hooks;
 pub(super) mod kept;
 pub(super) mod removal;
 pub(super) mod workflow_ends;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use self::archive::{Archive, ArchiveLimits};
 use self::finished::{FinishedJobs, state_of};
 use self::history::{History, StoredSize, end_time, own_retention_ms};
+use self::hooks::Hooks;
 use self::kept::KeptJobs;
 use self::removal::end_of;
 use super::command::Known;
@@ -40,13 +42,15 @@ pub(crate) struct EndedJobs {
     kept: KeptJobs,
     history: History,
     last_dead: u64,
+    pub(super) hooks: Hooks,
 }
 
 impl EndedJobs {
     pub(super) fn new(seed: u64, finished_max: u32) -> EndedJobs {
         let finished = FinishedJobs::new(seed, finished_max);
         let archive = Archive::new(seed);
-        EndedJobs { finished, archive, kept: KeptJobs::default(), history: History::default(), last_dead: 0 }
+        let (kept, history, hooks) = Default::default();
+        EndedJobs { finished, archive, kept, history, last_dead: 0, hooks }
     }
 
     /// Counts a job that ends now and is stored at `place`. `step_bytes` is the size of its steps.

@@ -375,7 +375,13 @@ impl Queue {
                 self.set_group_limits(&change.groups, setting, fx)?;
             }
             Command::SetKindLimits { kind, limits, .. } => self.set_kind_limits(&kind, limits, fx)?,
-            Command::ChangeSettings { change, .. } => self.change_settings(now, *change, fx),
+            Command::ChangeSettings { change, .. } => {
+                if let Some(changes) = &change.on_failure {
+                    let hooks = self.ended.hooks.changed(changes.as_ref())?;
+                    self.ended.hooks.replace(hooks, self.record.no, fx);
+                }
+                self.change_settings(now, *change, fx);
+            }
             _ => {}
         }
         fx.reply(reply, super::Reply::Done(1));

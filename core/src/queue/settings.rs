@@ -39,13 +39,14 @@ impl Queue {
             max_bytes: length.max_bytes,
             group_by: self.ready.groups().group_by.clone(),
             events: self.events.states.clone(),
+            on_failure: self.ended.hooks.0.clone(),
             retention: RetentionSettings { finished_max: self.record.finished_max, stored },
             ..SettingsView::default()
         };
         SettingsView { sources: self.declared_settings.sources(&view, self.defaults), ..view }
     }
 
-    /// Applies a valid change in one commit.
+    /// Applies a valid change in one commit, apart from the failure hooks.
     pub(super) fn change_settings(&mut self, now: Now, mut change: SettingsChange, fx: &mut EffectsBuilder) {
         let no = self.record.no;
         let is_declaration = change.as_declaration;

@@ -12,7 +12,7 @@ mod waits;
 
 use std::sync::Arc;
 
-use self::signals::SignalTarget;
+use self::signals::{NewSignal, SignalTarget};
 use self::step_records::Records;
 use super::JobWarning;
 use super::admission::shortage::{Deliverable, Shortage};
@@ -43,7 +43,7 @@ impl Queue {
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored, options, has_room } = step;
+        let StepCommand { name, action, stored, options, has_room, receipt, has_receipt } = step;
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step(id, token, stored, options.not_before, fx)?;
@@ -69,15 +69,18 @@ impl Queue {
                 self.check_can_compensate(id, token)?;
                 self.wake_on_cancel(now, id, fx)
             }
-            StepAction::Signal { value, .. } => {
-                let records = self.records_for_signal(&id, &known, stored)?;
-                let target = SignalTarget { known, records: &records, name: &name };
-                Reply::Done(self.single_signal(now, target, value, &options, fx)?.into())
-            }
-            StepAction::Append(value) => {
-                let records = self.records_for_signal(&id, &known, stored)?;
-                let target = SignalTarget { known, records: &records, name: &name };
-                Reply::Done(self.append_signal(now, target, value, options.key, fx)?)
+            action @ (StepAction::Signal { .. } | StepAction::Append(_)) => {
+                let signal = NewSignal {
+                    id,
+                    known,
+                    stored,
+                    name: &name,
+                    action,
+                    options: &options,
+                    receipt,
+                    has_receipt,
+                };
+                Reply::Done(signal.store(self, now, fx)?)
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;

@@ -38,15 +38,21 @@ pub enum Feature {
     Erasure,
     /// A budget was created. Its waiters would never be woken.
     Budgets,
+    /// A queue has failure hooks, which would not be enqueued.
+    FailureHooks,
+    /// A parent waits for the first failure of its children.
+    FirstFailure,
 }
 
 impl Feature {
-    const ALL: [Feature; 5] = [
+    const ALL: [Feature; 7] = [
         Feature::InheritedLimits,
         Feature::TokenTopics,
         Feature::SupportRole,
         Feature::Erasure,
         Feature::Budgets,
+        Feature::FailureHooks,
+        Feature::FirstFailure,
     ];
 
     /// Returns the stored name, which must never change.
@@ -57,6 +63,8 @@ impl Feature {
             Feature::SupportRole => "support-role",
             Feature::Erasure => "erasure",
             Feature::Budgets => "budgets",
+            Feature::FailureHooks => "failure-hooks",
+            Feature::FirstFailure => "first-failure",
         }
     }
 

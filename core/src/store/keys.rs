@@ -216,6 +216,11 @@ pub(crate) fn events_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"e"])
 }
 
+/// Returns the key of a queue's failure hooks.
+pub fn hooks_key(queue: QueueNo) -> Bytes {
+    of_queue(region::LIMITS, queue, &[b"f"])
+}
+
 /// Returns the key of a queue's length limits.
 pub fn length_limits_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"n"])

@@ -9,9 +9,13 @@ use serde_json::json;
 use super::record::DELETED_ERROR;
 use super::record::{Node, ParentSignal, Phase, Workflow};
 use crate::access::QueuePattern;
+use crate::ends::Outcome;
+use crate::id::JobId;
 use crate::job::Payload;
 use crate::queue::CancelMode;
-use crate::requests::{EdgeKind, WorkflowNodeState as State, WorkflowState};
+use crate::requests::{
+    ChildrenFailed, EdgeKind, FailureCause as Cause, WorkflowNodeState as State, WorkflowState,
+};
 use crate::time::Timestamp;
 
 /// The part of a workflow's record that most workflows do not need.
@@ -49,22 +53,10 @@ pub(super) struct Failure {
     pub(super) at: Timestamp,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-enum Cause {
-    Dead,
-    Cancelled,
-    Deadline,
-}
-
 impl Failure {
     /// Returns the input of the failure node.
     pub(super) fn to_payload(&self) -> Payload {
-        let cause = match self.cause {
-            Cause::Dead => "dead",
-            Cause::Cancelled => "cancelled",
-            Cause::Deadline => "deadline",
-        };
-        Payload::json(json!({ "cause": cause, "node": self.node, "error": self.error }).to_string())
+        Payload::json(json!({ "cause": self.cause, "node": self.node, "error": self.error }).to_string())
     }
 
     pub(super) fn forget_error_of(&mut self, node: &str) {
@@ -207,8 +199,51 @@ impl Workflow {
         true
     }
 
+    /// Whether the end of a job of this node is the first failure that the parent waits for.
+    pub(super) fn is_first_failure(&self, node: u16, outcome: &Outcome) -> bool {
+        matches!(outcome, Outcome::Dead(_) | Outcome::Cancelled)
+            && self.extension.failure.is_none()
+            && self.is_awaited()
+            && self
+                .parent
+                .as_ref()
+                .is_some_and(|it| (it.edge.from, it.edge.on) == (node, EdgeKind::FirstFailure))
+    }
+
+    /// Ends the workflow because of its [first failure](Workflow::is_first_failure). The node keeps the job
+    /// as its last death, whatever dies afterwards.
+    pub(super) fn fail_with(&mut self, at: u16, job: JobId, outcome: &Outcome, now: Timestamp) {
+        let (cause, error) = match outcome {
+            Outcome::Dead(reason) => (Cause::Dead, reason.clone()),
+            _ => (Cause::Cancelled, "the job was cancelled or deleted, or has expired".to_owned()),
+        };
+        let node = &mut self.nodes[usize::from(at)];
+        node.death = Some((Some(job), error.clone()));
+        self.extension.failure = Some(Failure { cause, node: Some(node.name.clone()), error, at: now });
+        self.end_for_good(now);
+        self.advance(now);
+    }
+
+    /// Returns the node whose job has ended the workflow as its first failure.
+    pub(super) fn first_failed_node(&self) -> Option<u16> {
+        let edge = &self.parent.as_ref().filter(|parent| parent.edge.on == EdgeKind::FirstFailure)?.edge;
+        let failed = self.extension.failure.as_ref()?.node.as_ref()?;
+        (*failed == self.node(edge.from).name).then_some(edge.from)
+    }
+
+    /// Describes for the parent why the workflow has no result. `otherwise` describes a plain cancellation.
+    pub(super) fn failure_for_parent(&self, otherwise: String) -> ChildrenFailed {
+        let job = self.first_failed_node().and_then(|at| self.node(at).death.as_ref()?.0);
+        match &self.extension.failure {
+            Some(failure) if job.is_some() || failure.cause == Cause::Deadline => {
+                ChildrenFailed { cause: failure.cause, job, error: failure.error.clone() }
+            }
+            _ => ChildrenFailed { cause: Cause::Cancelled, job: None, error: otherwise },
+        }
+    }
+
     /// Returns the deadline while it can still end the workflow.
-    pub(super) fn deadline(&self) -> Option<Timestamp> {
+    pub fn deadline(&self) -> Option<Timestamp> {
         let is_open = || matches!(self.state(), WorkflowState::Running | WorkflowState::Dead);
         self.extension.deadline.filter(|_| self.extension.failure.is_none() && is_open())
     }

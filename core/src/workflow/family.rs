@@ -61,8 +61,8 @@ impl Workflow {
         self.set_parent_signal(ParentSignal::Done);
     }
 
-    /// Ends the workflow with its dead jobs, because an ancestor compensates. The parent gets its signal
-    /// unless that is changed too.
+    /// Ends the workflow with its dead jobs, because an ancestor compensates or its parent goes on without
+    /// it. The parent gets its signal unless that is changed too.
     pub(super) fn end_for_good(&mut self, now: Timestamp) {
         if self.failing().is_none() {
             self.cancel(now);

@@ -110,6 +110,11 @@ impl Workflow {
     pub(super) fn decide(&self, edge: &Link) -> Decision {
         let earlier = self.node(edge.from);
         match (earlier.state(), edge.on) {
+            // The workflow is cancelled at the first failure, which decides for the parent.
+            (State::Succeeded, EdgeKind::FirstFailure) => Decision::Go,
+            (State::Cancelled, EdgeKind::FirstFailure) => Decision::Cancel,
+            (State::Skipped, EdgeKind::FirstFailure) => Decision::Skip,
+            (_, EdgeKind::FirstFailure) => Decision::Wait,
             // A batch does not have to end for its first death to count.
             (State::Running, EdgeKind::Death) if earlier.counts.dead > 0 => Decision::Go,
             (State::Held | State::Running, _) | (State::Dead, EdgeKind::Success) => Decision::Wait,
@@ -183,6 +188,8 @@ impl Workflow {
         if *outcome == Outcome::Retried && self.is_cancelled && !self.has_jobs_to_cancel() {
             self.extension.is_detached = true;
         }
+        let (is_first_failure, has_failed) =
+            (self.is_first_failure(at, outcome), self.first_failed_node() == Some(at));
         let Some(node) = self.nodes.get_mut(usize::from(at)) else { return };
         let before = (node.state(), node.counts.dead > 0);
         if was_dead {
@@ -196,11 +203,15 @@ impl Workflow {
             Outcome::Cancelled => node.counts.cancelled += 1,
             Outcome::Dead(reason) => {
                 node.counts.dead += 1;
-                node.death = Some((Some(job), reason.clone()));
+                if !has_failed {
+                    node.death = Some((Some(job), reason.clone()));
+                }
             }
             Outcome::Retried => {}
         }
-        if before != (node.state(), node.counts.dead > 0) {
+        if is_first_failure {
+            self.fail_with(at, job, outcome, now);
+        } else if before != (node.state(), node.counts.dead > 0) {
             // A dead workflow whose job is deleted is kept for its retention from now on.
             self.ended_at = self.ended_at.filter(|_| self.is_cancelled);
             self.advance(now);

@@ -63,7 +63,7 @@ impl<S: Reads + ?Sized> Input<'_, S> {
                 self.push(&json!({ "id": id, "error": error }).to_string())
             }
             (StoredWork::Job { .. }, _) => self.push_results(edge.from, 1),
-            (StoredWork::Batch { keeps_results: true }, EdgeKind::Success | EdgeKind::End) => {
+            (StoredWork::Batch { keeps_results: true }, on) if on != EdgeKind::Death => {
                 self.push("[")?;
                 self.push_results(edge.from, node.counts.total)?;
                 self.push("]")
@@ -158,12 +158,11 @@ pub(super) fn signal_for(
     let digest = store.get(&keys::digest(workflow.id))?;
     let digest =
         digest.map(|digest| format!(r#","digest":{}"#, Value::from(String::from_utf8_lossy(&digest))));
+    let failed = |why| Ok(Payload::json(json!(workflow.failure_for_parent(why)).to_string()));
     let built = match workflow.decide(&parent.edge) {
-        _ if workflow.is_cancelled => {
-            Err(InputError::Unusable(format!("workflow {} was cancelled", workflow.name)))
-        }
+        _ if workflow.is_cancelled => return failed(format!("workflow {} was cancelled", workflow.name)),
         Decision::Cancel | Decision::Skip => {
-            Err(InputError::Unusable(format!("a job of workflow {} was cancelled or skipped", workflow.name)))
+            return failed(format!("a job of workflow {} was cancelled or skipped", workflow.name));
         }
         Decision::Go | Decision::Wait => input
             .push(r#"{"result":"#)

@@ -66,6 +66,9 @@ pub fn check_spec(spec: &mut WorkflowSpec, now: Timestamp) -> Result<(), ApiErro
             return Err(invalid("a parent must wait for the success or the end of a node of the workflow"));
         }
     }
+    if spec.nodes.iter().flat_map(|node| &node.after).any(|edge| edge.on == EdgeKind::FirstFailure) {
+        return Err(invalid("only a parent can wait for first_failure; an edge takes success, end or death"));
+    }
     check_acyclic(&spec.nodes, &positions)
 }
 
@@ -82,6 +85,9 @@ pub fn check_options(spec: &WorkflowSpec, options: &WorkflowOptions) -> Result<(
     if options.digest.as_ref().is_some_and(|digest| spec.parent.is_none() || digest.len() > DIGEST_BYTES_MAX)
     {
         return Err(invalid(format!("a digest needs a parent, and may have {DIGEST_BYTES_MAX} bytes")));
+    }
+    if spec.parent.as_ref().is_some_and(|it| it.on == EdgeKind::FirstFailure) && spec.nodes.len() > 1 {
+        return Err(invalid("a parent can wait for first_failure only in a workflow with one node"));
     }
     let Some(name) = &options.on_failure else { return Ok(()) };
     let has_dependent = spec.nodes.iter().flat_map(|node| &node.after).any(|edge| edge.node == *name)

@@ -19,12 +19,13 @@ use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use windlass_protocol::id::JobId;
 use windlass_protocol::id::QueueName;
 use windlass_protocol::job::{JSON, JobSpec, Payload};
 use windlass_protocol::limits;
 use windlass_protocol::requests::{Publish, body};
 
-use super::jobs::{Taken, TakenAll, derived_id, submit};
+use super::jobs::{Taken, TakenAll, submit};
 use super::{BATCH_BODY_BYTES_MAX, json, messages, percent_decode, query, read_body};
 use crate::Dashboard;
 use crate::format::now;
@@ -238,7 +239,7 @@ impl Event {
         }
         let (id, source) = (needed("id")?, needed("source")?);
         let mut spec = JobSpec::new(needed("type")?.clone(), payload);
-        spec.id = Some(derived_id(&format!("event {queue} {} {source} {id}", source.len())));
+        spec.id = Some(JobId::derived(format!("event {queue} {} {source} {id}", source.len())));
         let others = attributes.iter().filter(|(name, _)| !OWN.contains(&name.as_str()));
         let mut headers = vec![("ce-id".to_owned(), id.clone())];
         headers.extend(others.map(|(name, value)| (format!("ce-{name}"), value.clone())));

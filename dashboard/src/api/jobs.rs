@@ -8,7 +8,6 @@ pub(crate) mod output;
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 use windlass_protocol::filter::Filter;
 use windlass_protocol::id::{JobId, QueueName};
@@ -93,14 +92,14 @@ impl IdempotencyKey {
 
     /// Returns the id for a message that is published with this key.
     pub(super) fn id_of_message(&self, exchange: Option<&str>, routing_key: &str) -> JobId {
-        derived_id(&format!("key of {} {routing_key} {}", exchange.unwrap_or(TOPIC_EXCHANGE), self.0))
+        JobId::derived(format!("key of {} {routing_key} {}", exchange.unwrap_or(TOPIC_EXCHANGE), self.0))
     }
 
     /// Sets each job's id, which is derived from the queue, the key and the job's position in the batch. The
     /// queue then refuses all jobs if the key was used for other ones.
     fn assign_ids(&self, queue: &QueueName, specs: &mut [JobSpec]) -> Result<(), Problem> {
         for (index, spec) in specs.iter_mut().enumerate() {
-            if spec.id.replace(derived_id(&format!("key {queue} {index} {}", self.0))).is_some() {
+            if spec.id.replace(JobId::of_key(queue, index, &self.0)).is_some() {
                 return Err(id_and_key());
             }
         }
@@ -114,15 +113,6 @@ impl IdempotencyKey {
 /// Returns the error for a request with both ways to choose an id.
 pub(super) fn id_and_key() -> Problem {
     Problem::invalid("give the job an id or the request an Idempotency-Key, not both")
-}
-
-/// Returns a version 8 UUID (RFC 9562 §5.8) that contains 122 bits of the SHA-256 hash of `name`.
-pub(crate) fn derived_id(name: &str) -> JobId {
-    let mut id = [0; 16];
-    id.copy_from_slice(&Sha256::digest(name)[..16]);
-    id[6] = (id[6] & 0x0f) | 0x80;
-    id[8] = (id[8] & 0x3f) | 0x80;
-    JobId(id)
 }
 
 impl From<EnqueueOutcome> for Taken {

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_protocol::access::Operation;
-use windlass_protocol::id::QueueName;
-use windlass_protocol::job::Payload;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, Payload};
 use windlass_protocol::limits;
 use windlass_protocol::requests::json::millis;
 use windlass_protocol::requests::ops::{
@@ -21,6 +21,7 @@ use windlass_protocol::requests::ops::{
 };
 use windlass_protocol::requests::{Forgotten, HeldLease, StepKind, body, ops};
 use windlass_protocol::time::Timestamp;
+use windlass_protocol::unique::UniqueOption;
 
 use super::http_workers::LeaseBody;
 use super::jobs::{IdempotencyKey, queue_of};
@@ -102,6 +103,55 @@ pub(crate) struct LateCallBody {
     name: String,
 }
 
+/// Sends a signal to the job that has a unique key or an idempotency key. Give one of the two.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = SignalByKey)]
+pub(crate) struct SignalByKeyBody<'a> {
+    /// The job's queue. Defaults to `default`.
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
+    queue: Option<QueueName>,
+    /// The job's kind, which is part of a unique key unless that has `"per": "queue"`.
+    kind: Option<String>,
+    /// The option `unique` with which the job was enqueued.
+    #[schema(value_type = Option<UniqueOption>)]
+    unique: Option<body::Object<UniqueOption>>,
+    /// The job's payload, if the unique key is computed from it.
+    #[serde(borrow)]
+    #[schema(value_type = Option<serde_json::Value>)]
+    payload: Option<&'a RawValue>,
+    /// The `Idempotency-Key` with which the job was enqueued. The header of this request is the signal's own.
+    idempotency_key: Option<String>,
+    /// The name of the signal, or of its series.
+    name: String,
+    /// Any JSON value of up to 4 MiB. Defaults to null.
+    #[serde(borrow)]
+    #[schema(value_type = Option<serde_json::Value>)]
+    value: Option<&'a RawValue>,
+    /// Whether the signal is the next one of the series `name`.
+    #[serde(default)]
+    append: bool,
+    /// The turn of a loop that the job must be in.
+    turn: Option<String>,
+}
+
+impl SignalByKeyBody<'_> {
+    fn recipient(&self, now: Timestamp) -> Result<Recipient, Problem> {
+        let queue = self.queue.clone().unwrap_or_default();
+        match (&self.unique, &self.idempotency_key) {
+            (Some(body::Object(unique)), None) => {
+                let mut job = JobSpec::new(self.kind.clone().unwrap_or_default(), payload_of(self.payload));
+                job.set_unique_option(Some(unique));
+                Recipient::holder_of(queue, job, now).map_err(|error| Problem::invalid(error.0))
+            }
+            (None, Some(key)) => Ok(Recipient::Job(JobId::of_key(&queue, 0, key.trim()), Some(queue))),
+            _ => {
+                Err(Problem::invalid("give either unique or idempotency_key, which say how to find the job"))
+            }
+        }
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
@@ -169,6 +219,11 @@ pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BY
     forward(&request.dashboard, ops::WakeOnCancel { lease }).await
 }
 
+pub(crate) async fn cancel_children(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
+    let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
+    forward(&request.dashboard, ops::CancelChildren { lease, step: path(&request.req, "name")? }).await
+}
+
 pub(crate) async fn reset_step(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     reset(&dashboard, &req, StepKind::Step).await
 }
@@ -185,6 +240,20 @@ async fn reset(dashboard: &Dashboard, req: &HttpRequest, kind: StepKind) -> Http
 pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let signal = read_signal(&req, payload, job_of(&req)?).await?;
     forward(&dashboard, SendSignal { mode: SignalMode::Append, ..signal }).await
+}
+
+pub(crate) async fn signal_by_key(
+    dashboard: Dashboard,
+    req: HttpRequest,
+    payload: web::Payload,
+) -> HttpResult {
+    let bytes = read_body(&req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let body: SignalByKeyBody<'_> = body::object(&bytes.bytes)?;
+    let (to, key) = (body.recipient(dashboard.now())?, key_of(&req)?);
+    let mode = if body.append { SignalMode::Append } else { SignalMode::Single };
+    let signal =
+        SendSignal { to, name: body.name, mode, value: payload_of(body.value), key, turn: body.turn };
+    forward(&dashboard, signal).await
 }
 
 pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -213,7 +282,11 @@ fn job_of(req: &HttpRequest) -> Result<Recipient, Problem> {
 async fn read_signal(req: &HttpRequest, payload: web::Payload, to: Recipient) -> Result<SendSignal, Problem> {
     let body = read_body(req, payload, VALUE_BODY_BYTES_MAX).await?;
     let signal = SendSignal::new(to, path(req, "name")?, signal_value(&body.bytes)?);
-    Ok(SendSignal { key: IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned()), ..signal })
+    Ok(SendSignal { key: key_of(req)?, ..signal })
+}
+
+fn key_of(req: &HttpRequest) -> Result<Option<String>, Problem> {
+    Ok(IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned()))
 }
 
 /// Parses the value of a signal. An empty text means null.

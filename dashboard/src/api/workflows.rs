@@ -7,9 +7,10 @@
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
+use windlass_protocol::id::JobId;
 use windlass_protocol::requests::{BatchAddition, NodeRef, NodeWork, WorkflowQuery, body, ops};
 
-use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
+use super::jobs::{IdempotencyKey, wait_timeout};
 use super::{BATCH_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, trace_context};
@@ -40,7 +41,7 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
     let (mut spec, options) = body::workflow_with_options(&body.bytes, now)?;
     // A name or a parent already makes the request repeatable.
     if let Some(key) = IdempotencyKey::of(&req)?.filter(|_| spec.name.is_none() && spec.parent.is_none()) {
-        spec.name = Some(format!("key-{}", derived_id(&format!("key of workflow {}", key.as_str()))));
+        spec.name = Some(format!("key-{}", JobId::derived(format!("key of workflow {}", key.as_str()))));
     }
     for node in &mut spec.nodes {
         if let NodeWork::Job { job, .. } = &mut node.work {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_protocol::access::Operation;
+use windlass_protocol::id::JobId;
 use windlass_protocol::id::QueueName;
 use windlass_protocol::job::{JobSpec, RunAt, SHELL_KIND};
 use windlass_protocol::requests::{QueueView, WorkerView, ops};
@@ -98,7 +99,7 @@ async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobS
         spec.meta_mut().live_log = true;
     }
     // The id keeps a resent form harmless even if another node has taken over meanwhile.
-    spec.id = fields.given(once::FIELD).map(|_| jobs::derived_id(&format!("form {:?}", fields.0)));
+    spec.id = fields.given(once::FIELD).map(|_| JobId::derived(format!("form {:?}", fields.0)));
     spec.validate(now())?;
     Ok((queue, spec))
 }

@@ -12,10 +12,11 @@ use windlass_protocol::access::Need;
 use windlass_protocol::failure::Cause;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{AttemptOutcome, JobState, Payload, SHELL_KIND, header};
-use windlass_protocol::requests::{AttemptView, JobView, StepKind, StepView, ops};
+use windlass_protocol::requests::{AttemptView, JobView, StepKind, StepView, WaitingFor, ops};
 use windlass_protocol::retry::Backoff;
 use windlass_protocol::schedule::HEADER_SCHEDULE;
 use windlass_protocol::shown::without_colours;
+use windlass_protocol::time::Timestamp;
 
 use self::life::Phase;
 use self::steps::{Steps, WorkflowPosition};
@@ -42,6 +43,9 @@ pub(crate) struct ShownPayload {
     exact: String,
     pub(super) is_cut: bool,
 }
+
+/// The maximum number of waits among the facts of a job. Its steps list all of them.
+const WAITS_SHOWN: usize = 10;
 
 #[derive(Template)]
 #[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "output", "steps", "signal", "input", "commands"])]
@@ -119,11 +123,26 @@ impl JobDetailPage {
             _ if self.children.is_some() => waits.get(1).map(|_| ("", false)),
             Some(name) if has_failed => Some((name, true)),
             _ if self.view.state.is_final() && self.view.state != JobState::Dead => None,
-            // A sleep is a wait with a deadline, which one click must not end.
-            _ if self.is_waiting() && first.is_none() => Some(("", false)),
+            // One click must not end a sleep.
+            _ if self.is_waiting() && first.is_none() && !self.waits_for_signal() => Some(("", false)),
             _ => Some((first.as_deref().or(self.view.awaited(self.shell.now)).unwrap_or_default(), false)),
         };
         form.map(|(name, replaces)| (name.to_owned(), replaces))
+    }
+
+    /// Whether the job's first wait is known to be for a signal. Older versions have not stored that.
+    fn waits_for_signal(&self) -> bool {
+        self.view.meta.run.wait_details.is_some()
+            && matches!(self.view.waiting_for().first(), Some(WaitingFor::Signal { .. }))
+    }
+
+    /// Returns the label, the name and the deadline of the first waits at which the job is suspended.
+    fn waits(&self) -> Vec<(&str, String, Option<Timestamp>)> {
+        let row = |wait: &WaitingFor| {
+            let (purpose, name) = wait.type_and_name();
+            (self.shell.lang.t(&format!("waiting_for.{purpose}")), name.to_owned(), wait.until())
+        };
+        self.view.waiting_for().iter().take(WAITS_SHOWN).map(row).collect()
     }
 
     fn reset_button(&self, step: &StepView) -> Html {
@@ -155,13 +174,10 @@ impl JobDetailPage {
         (ui::outcome_class(attempt.outcome), ui::outcome(self.shell.lang, attempt.outcome))
     }
 
-    /// Returns the headers to display. The raw AMQP properties are left out, because their decoded form is
-    /// included.
+    /// Returns the headers to display. Those that the page shows in another form are left out.
     fn headers(&self) -> Vec<(String, String)> {
         let mut headers = self.view.readable_headers();
-        headers.retain(|(name, _)| {
-            ![header::AMQP_PROPERTIES, header::OUTPUT, header::PROGRESS].contains(&name.as_str())
-        });
+        headers.retain(|(name, _)| !header::SHOWN_ELSEWHERE.contains(&name.as_str()));
         headers
     }
 

@@ -28,7 +28,7 @@ use crate::forms::queue_limits::{LimitTarget, groups};
 use crate::forms::retention;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
-use crate::ui::{Ask, Html};
+use crate::ui::{Ask, Button, Html};
 use crate::{Dashboard, format};
 
 /// The maximum number of running jobs on this page. The job list shows all.
@@ -67,6 +67,8 @@ pub(crate) struct QueuePage {
     retention: Vec<retention::Input>,
     bindings: Vec<BindingView>,
     bindings_left_out: usize,
+    /// The kind of the failure hook for each job kind that has one.
+    hooks: std::collections::BTreeMap<String, String>,
 }
 
 super::fragments!(QueuePage:
@@ -81,6 +83,21 @@ impl QueuePage {
 
     fn new_groups(&self) -> String {
         LimitTarget::Groups(String::new()).address(&self.queue.view.name)
+    }
+
+    fn remove_hook(&self, kind: &str) -> Html {
+        let (lang, fields) = (self.shell.lang, &[("queue", self.queue.name()), ("kind", kind)]);
+        let (text, confirm) = (lang.t("hooks.remove"), Some(Ask::new(lang, "hook_remove", fields)));
+        Button {
+            action: "hook:remove",
+            fields,
+            text,
+            icon: "delete",
+            slim: true,
+            confirm,
+            ..Button::default()
+        }
+        .html(&self.shell)
     }
 
     fn retention_question(&self) -> Ask {
@@ -150,6 +167,7 @@ pub(crate) async fn load(
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),
         settings: settings::rows(shell.lang, &kept, &settings),
+        hooks: settings.on_failure,
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
         ranges: range::picker(&shell, series.range_ms),

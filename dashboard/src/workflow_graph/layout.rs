@@ -185,7 +185,7 @@ pub(super) fn list(graph: &Folded, height: impl Fn(usize, i32) -> i32) -> Layout
 /// Returns how far from the usual point an edge meets a box, so that edges of different kinds stay apart.
 fn offset(on: EdgeKind) -> i32 {
     match on {
-        EdgeKind::Success => 0,
+        EdgeKind::Success | EdgeKind::FirstFailure => 0,
         EdgeKind::End => -12,
         EdgeKind::Death => 12,
     }

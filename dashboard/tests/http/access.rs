@@ -151,6 +151,8 @@ GET    /api/v1/workflow-counts               voa
 POST   /api/v1/jobs/{id}/terminate           oa
 POST   /api/v1/jobs/{id}/series/{name}       pwoa
 POST   /api/v1/jobs/{id}/wake-on-cancel      wa
+POST   /api/v1/jobs/{id}/children/{name}/cancel wa
+POST   /api/v1/jobs/signal                   pwoa
 DELETE /api/v1/jobs/{id}/steps/{name}        oa
 DELETE /api/v1/jobs/{id}/signals/{name}      oa
 GET    /api/v1/jobs/{id}/steps               pwvoa

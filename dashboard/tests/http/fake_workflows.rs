@@ -57,7 +57,9 @@ pub(super) fn respond(data: &mut FakeData, request: &Request) -> Option<Result<R
             next: Some("a&b".to_owned()),
         }),
         Request::SaveValue(_) => ops::StepSaved::PLAIN.into(),
-        Request::WakeOnCancel(_) | Request::ResetStep(_) => ops::Done { count: 1 }.into(),
+        Request::WakeOnCancel(_) | Request::CancelChildren(_) | Request::ResetStep(_) => {
+            ops::Done { count: 1 }.into()
+        }
         Request::AwaitAny(_) => {
             ops::EndedWaits { suspended: Some(step(StepState::Suspended)), ..Default::default() }.into()
         }

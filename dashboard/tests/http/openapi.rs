@@ -40,7 +40,8 @@ fn body_of(operation: &str) -> Value {
         "snooze" => json!({"lease": LEASE, "delay_ms": 5, "throttle": true}),
         "progress" => json!({"lease": LEASE, "percent": 5, "message": "m"}),
         "worker_lost" => json!({"reason": "signal 11"}),
-        "release" | "heartbeat" | "wake_on_cancel" => json!({"lease": LEASE}),
+        "release" | "heartbeat" | "wake_on_cancel" | "children_cancel" => json!({"lease": LEASE}),
+        "signal_by_key" => json!({"kind": "k", "unique": {"key": "a"}, "name": "paid", "value": 1}),
         "erasure_count" | "erasure_start" => json!({"filter": "subject:a"}),
         "bulk_start" => {
             json!({"act": "retry", "filter": "state:dead", "reason": "r", "pace": 5, "dry_run": true})

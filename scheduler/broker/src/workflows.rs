@@ -3,7 +3,7 @@
 //!
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
-//! - `groups` refuses jobs that an ordered group would block for ever.
+//! - `groups` gives children their parent's group, and refuses jobs that an ordered group would block for ever.
 
 mod chores;
 mod coordinator;
@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState, Membership, Payload};
-use windlass_core::queue::{Command, Length};
+use windlass_core::job::{JobSpec, JobState, Membership, Metadata, Payload};
+use windlass_core::queue::{Command, Length, Queue};
 use windlass_core::requests::ops::{Done, Output};
 use windlass_core::requests::{
     ApiError, BatchAdded, BatchAddition, ErrorCode, JobView, NodeWork, Response, SignalSent, WorkflowParent,
@@ -28,6 +28,7 @@ use windlass_core::step::NOT_RUNNING;
 use windlass_core::step::StepAction;
 use windlass_core::store::{ReadError, Room, Store};
 use windlass_core::time::Timestamp;
+use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, child_name, read};
 
 use crate::mutex::lock;
@@ -118,8 +119,13 @@ impl Workflows {
     /// Checks and starts a workflow.
     pub(crate) async fn start(&self, mut start: WorkflowStart) -> Result<WorkflowStarted, ApiError> {
         let parent = start.spec.parent.as_ref().map(|parent| (&parent.lease.queue, parent.lease.id));
-        let subject = self.subject_of(parent).await?;
-        start.spec.pass_on_subject(&start.options, subject.as_deref());
+        let inherited = self.metadata_of(parent).await?;
+        start.spec.pass_on_subject(&start.options, inherited.subject());
+        let children = start.spec.nodes.iter_mut().filter_map(|node| match &mut node.work {
+            NodeWork::Job { queue, job, .. } => Some((&*queue, job)),
+            NodeWork::Batch { .. } => None,
+        });
+        self.pass_on_group(inherited.group(), children.collect()).await?;
         workflow::check_spec(&mut start.spec, self.now())?;
         workflow::check_options(&start.spec, &start.options)?;
         let spec = &start.spec;
@@ -154,11 +160,12 @@ impl Workflows {
         Ok(started)
     }
 
-    async fn subject_of(&self, job: Option<(&QueueName, JobId)>) -> Result<Option<String>, ApiError> {
+    /// Returns the metadata of a parent, which is empty if there is none.
+    async fn metadata_of(&self, job: Option<(&QueueName, JobId)>) -> Result<Metadata, ApiError> {
         let Some((queue, id)) = job.and_then(|(name, id)| Some((self.registry().find(name)?, id))) else {
-            return Ok(None);
+            return Ok(Metadata::default());
         };
-        Ok(queue.job(id).await?.and_then(|job| job.meta.subject().map(str::to_owned)))
+        Ok(queue.job(id).await?.map(|job| job.meta).unwrap_or_default())
     }
 
     /// Returns whether a job will never run again. A dead job can still be retried.
@@ -205,8 +212,10 @@ impl Workflows {
         offset: Option<u64>,
     ) -> Result<BatchAdded, ApiError> {
         let (to, parent) = ((workflow.id(), node), workflow.parent());
-        let subject = self.subject_of(parent.map(|parent| (&parent.queue, parent.job))).await?;
-        addition.jobs.iter_mut().for_each(|(_, job)| job.inherit_subject(subject.as_deref()));
+        let inherited = self.metadata_of(parent.map(|parent| (&parent.queue, parent.job))).await?;
+        addition.jobs.iter_mut().for_each(|(_, job)| job.inherit_subject(inherited.subject()));
+        let children = addition.jobs.iter_mut().map(|(queue, job)| (&*queue, job));
+        self.pass_on_group(inherited.group(), children.collect()).await?;
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
         if let Some(parent) = parent {
@@ -302,6 +311,19 @@ impl Workflows {
     /// Cancels a workflow. Its jobs are cancelled in the background.
     pub(crate) async fn cancel(&self, id: WorkflowId) -> Result<WorkflowView, ApiError> {
         self.call(WorkflowCommand::Cancel(id)).await
+    }
+
+    /// Cancels the children that a running job has started for its wait `step`.
+    pub(crate) async fn cancel_children(&self, lease: &LeaseRef, step: &str) -> Result<Done, ApiError> {
+        let queue = self.registry().find(&lease.queue).ok_or_else(|| stale_lease(lease.id))?;
+        let (id, token) = (lease.id, lease.token);
+        let read = move |queue: &Queue, _| queue.view(&id).filter(|_| queue.is_leased(&id, token));
+        let job = queue.read(read).await?.ok_or_else(|| stale_lease(id))?;
+        let name = child_name(&job.queue, id, job.enqueued_at, step);
+        match self.read(move |store| read::find(store, &name)).await? {
+            Some(children) => self.call(WorkflowCommand::Abandon(children.id())).await,
+            None => Ok(Done { count: 0 }),
+        }
     }
 
     /// Like [`cancel`](Workflows::cancel), without compensation.

@@ -1,5 +1,6 @@
 //! `windlass queue` lists, pauses, resumes, configures, purges and deletes queues.
 
+mod hooks;
 mod limits;
 mod purge;
 mod retention;
@@ -70,6 +71,8 @@ pub enum QueueVerb {
     Limits(LimitsArgs),
     /// Show or set the final job states for which a queue publishes an event to the exchange windlass.events
     Events(EventsArgs),
+    /// Show or set the jobs that a queue enqueues when a job becomes dead, is cancelled or expires
+    Hooks(hooks::HooksArgs),
     /// List a queue's groups, sorted by number of ready jobs, and the limits of its groups and job kinds
     Groups {
         /// Name of the queue
@@ -130,6 +133,7 @@ pub fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
             QueueVerb::Purge(args) => purge::run(&server, args, out).await,
             QueueVerb::Delete(args) => delete(&server, &args, out).await,
             QueueVerb::Events(args) => events(&server, args, out).await,
+            QueueVerb::Hooks(args) => hooks::run(&server, args, out).await,
             QueueVerb::Limits(args) => limits::run(&server, args, out).await,
             QueueVerb::Groups { name } => limits::groups(&server, name, out).await,
             QueueVerb::Retention(args) => retention::run(&server, args, out).await,

@@ -136,6 +136,7 @@ fn queue_settings() -> Vec<Vec<u8>> {
         put(keys::limits_key(7), limits),
         put(keys::rate_key(7), later.0.to_be_bytes().to_vec()),
         put(keys::length_limits_key(7), r#"{"max_length":5}"#),
+        put(keys::hooks_key(7), r#"{"order":"order.failed"}"#),
         put(&b"6\0\0\0\x07h"[..], r#"{"dead_ms":1000,"max_bytes":4096}"#),
     ];
     let of_groups = [

@@ -129,7 +129,7 @@ pub fn stored() -> Vec<(Bytes, Bytes)> {
         let wait = OpenWait::new(name.to_owned(), Vec::new(), Some(timeout_ms));
         server.step(first, name, StepAction::Wait(token(1), vec![wait]));
     }
-    server.step(first, "wait", StepAction::Signal { value: Payload::json("2"), even_if_dead: false });
+    server.step(first, "wait", StepAction::Signal { value: Payload::json("2"), is_from_children: false });
     server.apply(Command::Fetch { worker: WorkerId([1; 16]), slots: 1 });
     server.report(first, token(2), Verdict::Done(Some(Payload::json("3"))));
 

@@ -285,6 +285,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (ReportLateCall { lease: lease.clone(), name: name() }.into(), "wa"),
         (ExplainDelay { lease: lease.clone(), reason: name() }.into(), "wa"),
         (ops::WakeOnCancel { lease: lease.clone() }.into(), "wa"),
+        (ops::CancelChildren { lease: lease.clone(), step: "step".to_owned() }.into(), "wa"),
         (signal(ops::SignalMode::Single), "pwoa"),
         (signal(ops::SignalMode::Append), "pwoa"),
         (signal(ops::SignalMode::Replace), "pwoa"),

@@ -201,6 +201,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ),
     ("POST /api/v1/jobs/{id}/series/{name}", SERIES, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/wake-on-cancel", JOBS, NOTHING, LEASES),
+    ("POST /api/v1/jobs/{id}/children/{name}/cancel", STEPS, NOTHING, LEASES),
     ("DELETE /api/v1/jobs/{id}/steps/{name}", STEPS, OF_OTHERS, NOTHING),
     ("DELETE /api/v1/jobs/{id}/signals/{name}", SIGNALS, OF_OTHERS, NOTHING),
     ("GET /api/v1/jobs/{id}/steps", JOBS, OF_OTHERS, NOTHING),
@@ -434,6 +435,15 @@ const ROUTE_CASES: &[RouteCases] = &[
         ],
     ),
     ("POST /api/v1/jobs/find", NOTHING, NOTHING, &[r#"{"queue":"payroll","kind":"k","unique":{"key":"k"}}"#]),
+    (
+        "POST /api/v1/jobs/signal",
+        NOTHING,
+        NOTHING,
+        &[
+            r#"{"queue":"payroll","kind":"k","unique":{"key":"k"},"name":"go"}"#,
+            r#"{"queue":"payroll","idempotency_key":"k","name":"go"}"#,
+        ],
+    ),
     ("POST /api/v1/jobs/{id}/cancel", JOBS, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/terminate", JOBS, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/retry", JOBS, OF_OTHERS, NOTHING),

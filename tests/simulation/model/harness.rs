@@ -539,7 +539,9 @@ fn refused(refusal: &Refusal) -> Answer {
         Refusal::BadJob { index, .. } => Answer::BadJob(*index),
         Refusal::OverLimit(_) => Answer::OverLimit,
         Refusal::NoJob(id) => Answer::NoJob(number(id)),
-        Refusal::WrongState { id, state, .. } => Answer::WrongState(number(id), *state),
+        Refusal::WrongState { id, state, .. } | Refusal::TooLate { id, state, .. } => {
+            Answer::WrongState(number(id), *state)
+        }
         Refusal::TooManyWatchers(_)
         | Refusal::TooManyWatchersOfJob(..)
         | Refusal::TooManyGroups(_)

@@ -14,8 +14,8 @@
 //! Other suites cover sockets, frame encoding, threads, actix, the journal, sled, HTTP and gossip.
 //! [`ownership`] separately simulates several servers that share a database, and [`routing`] simulates
 //! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps,
-//! [`workers`] the workers of all protocols, [`streams`] a stream, [`budgets`] a budget, and [`backup`] the
-//! continuous backup.
+//! [`workers`] the workers of all protocols, [`streams`] a stream, [`budgets`] a budget, [`endings`] failure
+//! hooks and repeated signals, and [`backup`] the continuous backup.
 //!
 //! # Replaying a seed
 //! ```text
@@ -28,6 +28,7 @@ pub mod backup;
 pub mod budgets;
 pub mod clock;
 pub mod disk;
+pub mod endings;
 pub mod facts;
 pub mod fault;
 pub mod history;

@@ -2,6 +2,7 @@
 
 use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
+use windlass_protocol::id::JobId;
 use windlass_protocol::id::QueueName;
 use windlass_protocol::job::{JobSpec, Membership};
 use windlass_protocol::requests::{BatchAddition, NodeRef, ops};
@@ -10,7 +11,7 @@ use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX};
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::{IntoJob, Job, derived_id, random_id};
+use crate::job::{IntoJob, Job, random_id};
 use crate::spans::Span;
 
 /// A handle to a batch of a workflow, returned by [`WorkflowHandle::batch`](crate::WorkflowHandle::batch) and
@@ -151,7 +152,7 @@ impl BatchHandle {
             return Ok(0);
         }
         let key = match (key, &self.caller) {
-            (Some(key), _) => derived_id(&format!("batch {first} {key}")),
+            (Some(key), _) => JobId::derived(format!("batch {first} {key}")),
             // The number of the addition is not enough as a key. A later run skips the additions of its saved
             // steps, so it would send other jobs under the same number, and they would be lost.
             (None, Some(job)) => job.addition_key(format!("{:?} {:?}", self.node, &hash.finalize()[..])),

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use windlass_protocol::attempt_log;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{JobState, Payload};
-use windlass_protocol::requests::ops::{Recipient, SendSignal, SignalMode};
+use windlass_protocol::requests::ops::{Recipient, SignalMode};
 use windlass_protocol::requests::{
     ErrorCode, JobUpdate, JobView, SignalSent, StepKind, StepPage, StepView, ops,
 };
@@ -19,6 +19,7 @@ use super::{Client, Connection, LOOKUP_TIMEOUT, SignalOptions, WAIT_SLACK};
 use crate::error::Error;
 use crate::job::{HasResult, IntoJob, now};
 use crate::log;
+use crate::signal::SignalName;
 
 /// The longest time for which the first request waits, in milliseconds. The server does not learn that a
 /// caller has dropped its wait, so the request keeps its place until it ends.
@@ -175,7 +176,11 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the
     /// code `conflict` if the wait has timed out or the job cannot run again.
-    pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
+    pub async fn signal<T: Serialize + ?Sized>(
+        &self,
+        name: impl SignalName<T>,
+        value: &T,
+    ) -> Result<SignalSent, Error> {
         self.signal_with(name, value, SignalOptions::default()).await
     }
 
@@ -185,19 +190,24 @@ impl JobHandle<'_> {
     /// See [`signal`](JobHandle::signal). The code is also `conflict` if the job is in another turn.
     pub async fn signal_with<T: Serialize + ?Sized>(
         &self,
-        name: &str,
+        name: impl SignalName<T>,
         value: &T,
         options: SignalOptions,
     ) -> Result<SignalSent, Error> {
-        self.client.send_signal(Recipient::Job(self.id, self.queue()?), name, value, options).await
+        let to = Recipient::Job(self.id, self.queue()?);
+        self.client.send_signal(to, SignalMode::Single, name.as_name(), value, options).await
     }
 
     /// Sends the next signal of a series, which the handler gets with [`receive`](crate::JobCtx::receive).
     ///
     /// # Errors
     /// See [`signal`](JobHandle::signal).
-    pub async fn send<T: Serialize + ?Sized>(&self, series: &str, value: &T) -> Result<(), Error> {
-        self.send_with_key(series, value, crate::job::random_id().to_string()).await.map(drop)
+    pub async fn send<T: Serialize + ?Sized>(
+        &self,
+        series: impl SignalName<T>,
+        value: &T,
+    ) -> Result<(), Error> {
+        self.send_with_key(series, value, super::signals::generated_key()).await.map(drop)
     }
 
     /// Like [`send`](JobHandle::send), but a later signal with the same idempotency key is a duplicate.
@@ -206,15 +216,13 @@ impl JobHandle<'_> {
     /// See [`signal`](JobHandle::signal).
     pub async fn send_with_key<T: Serialize + ?Sized>(
         &self,
-        series: &str,
+        series: impl SignalName<T>,
         value: &T,
         key: impl Into<String>,
     ) -> Result<SignalSent, Error> {
-        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let signal = SendSignal::new(Recipient::Job(self.id, self.queue()?), series.to_owned(), value);
-        self.client
-            .call_with_retries(SendSignal { mode: SignalMode::Append, key: Some(key.into()), ..signal })
-            .await
+        let (to, options) =
+            (Recipient::Job(self.id, self.queue()?), SignalOptions::default().idempotency_key(key));
+        self.client.send_signal(to, SignalMode::Append, series.as_name(), value, options).await
     }
 
     /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not

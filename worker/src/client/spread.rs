@@ -76,10 +76,13 @@ impl Spread {
             }
             _ => {}
         }
-        if let Request::SendSignal(signal) = &request
-            && let Recipient::Node(node) = &signal.to
-        {
-            return self.search(self.rendezvous.of_bytes(node.workflow.as_bytes()), &request).await;
+        if let Request::SendSignal(signal) = &request {
+            let placed_by = match &signal.to {
+                Recipient::Job(id, _) => &id.0[..],
+                Recipient::Node(node) => node.workflow.as_bytes(),
+                Recipient::Unique(_, key) => &key.0,
+            };
+            return self.search(self.rendezvous.of_bytes(placed_by), &request).await;
         }
         match &request {
             Request::ListSchedules => self.members[0].call_directly(request).await,

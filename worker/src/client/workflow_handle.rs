@@ -158,12 +158,11 @@ impl WorkflowHandle<'_> {
     pub async fn signal<T: Serialize + ?Sized>(
         &self,
         node: &str,
-        name: &str,
+        name: impl crate::SignalName<T>,
         value: &T,
     ) -> Result<SignalSent, Error> {
-        self.client
-            .send_signal(Recipient::Node(self.node(node)), name, value, super::SignalOptions::default())
-            .await
+        let (to, options) = (Recipient::Node(self.node(node)), super::SignalOptions::default());
+        self.client.send_signal(to, ops::SignalMode::Single, name.as_name(), value, options).await
     }
 
     /// Retries the workflow's dead jobs, and returns their number.

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use windlass_protocol::id::JobId;
 use windlass_protocol::requests::ops::StartWorkflow;
 use windlass_protocol::requests::{
-    ApiError, EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, StepKind, WorkflowOptions,
-    WorkflowSpec,
+    ApiError, ChildrenFailed, EdgeKind, ErrorCode, FailureCause, NodeRef, NodeSpec, NodeWork, ParentSpec,
+    StepKind, WorkflowOptions, WorkflowSpec,
 };
+use windlass_protocol::time::millis;
 use windlass_protocol::workflow::digests_agree;
 
+use super::abandoned::AwaitedChildren;
 use super::decode;
 use super::digest::digest_of;
 use super::loops::name_in_turn;
@@ -22,6 +25,54 @@ use crate::job::IntoJob;
 
 /// The name of the batch in the workflow that [`JobCtx::run_all`] starts.
 const CHILDREN: &str = "jobs";
+
+/// The options of [`JobCtx::run_all_with`]. By default it waits like [`JobCtx::run_all`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[must_use]
+pub struct RunAllOptions {
+    on: EdgeKind,
+    timeout: Option<Duration>,
+}
+
+impl RunAllOptions {
+    /// Fails if the jobs have not ended within this time from their start.
+    pub fn timeout(self, timeout: Duration) -> RunAllOptions {
+        RunAllOptions { timeout: Some(timeout).filter(|timeout| *timeout < Duration::MAX), ..self }
+    }
+
+    /// Fails as soon as one job is dead or cancelled.
+    pub fn first_failure(self) -> RunAllOptions {
+        RunAllOptions { on: EdgeKind::FirstFailure, ..self }
+    }
+
+    /// Waits only until all jobs have ended, like [`JobCtx::run_all_to_end`]. The type of the results must
+    /// then be an `Option`.
+    pub fn to_end(self) -> RunAllOptions {
+        RunAllOptions { on: EdgeKind::End, ..self }
+    }
+}
+
+/// Says why the children of [`JobCtx::run_all`] have no results. All of them have stopped.
+/// [`Error::child_failed`] returns it. If the handler passes the error on, its job is dead.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub struct ChildFailed {
+    /// The cause.
+    pub cause: FailureCause,
+    /// The child at fault, if it has ended the others as the first failure.
+    pub job_id: Option<JobId>,
+    /// The error of a dead child, or else a description of the cause.
+    pub error: String,
+}
+
+impl std::fmt::Display for ChildFailed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(id) = self.job_id {
+            write!(f, "the child {id} is {}: ", self.cause.name())?;
+        }
+        write!(f, "{}; to run all children again, reset the wait and retry the job", self.error)
+    }
+}
 
 /// The value of the signal with which the server ends a [`JobCtx::run_all`].
 #[derive(Deserialize)]
@@ -42,7 +93,9 @@ impl JobCtx {
     /// Every run of the handler must pass the same jobs in the same order; they are started only once.
     ///
     /// A dead job keeps this one waiting until it is retried or deleted. Cancelling this job cancels the
-    /// others. They inherit none of its options. Their results must not exceed 4 MiB in total.
+    /// others, and so does dropping this future while the handler goes on. They inherit its subject and its
+    /// group, unless their queue orders that group or has `group_by`. Their results must not exceed 4 MiB in
+    /// total.
     ///
     /// # Errors
     /// Returns [`Error::Step`] if one of the jobs was cancelled or deleted, the results are too large or
@@ -53,7 +106,7 @@ impl JobCtx {
         R: DeserializeOwned,
         I: IntoIterator<IntoIter: Send, Item: IntoJob>,
     {
-        self.run_children(name, EdgeKind::Success, jobs.into_iter())
+        self.run_all_with(name, jobs, RunAllOptions::default())
     }
 
     /// Like [`run_all`](JobCtx::run_all), but waits only until all jobs have ended. The result is `None` for
@@ -70,16 +123,55 @@ impl JobCtx {
         R: DeserializeOwned,
         I: IntoIterator<IntoIter: Send, Item: IntoJob>,
     {
-        self.run_children(name, EdgeKind::End, jobs.into_iter())
+        self.run_all_with(name, jobs, RunAllOptions::default().to_end())
+    }
+
+    /// Like [`run_all`](JobCtx::run_all), with a timeout or until the first failure. Both cancel the remaining
+    /// jobs, including dead ones, and fail when these have stopped.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use windlass_worker::{Error, Job, JobCtx, RunAllOptions};
+    /// async fn book(job: JobCtx, pages: Vec<Job>) -> Result<Vec<String>, Error> {
+    ///     let options = RunAllOptions::default().timeout(Duration::from_secs(600)).first_failure();
+    ///     match job.run_all_with("pages", pages, options).await {
+    ///         Err(error) if error.child_failed().is_some() => Ok(Vec::new()),
+    ///         texts => texts,
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`run_all`](JobCtx::run_all) and [`ChildFailed`].
+    pub fn run_all_with<R, I>(
+        &self,
+        name: &str,
+        jobs: I,
+        options: RunAllOptions,
+    ) -> impl Future<Output = Result<Vec<R>, Error>> + Send
+    where
+        R: DeserializeOwned,
+        I: IntoIterator<IntoIter: Send, Item: IntoJob>,
+    {
+        let jobs = jobs.into_iter();
+        async move {
+            check_outside_step(self, name)?;
+            // The server names the children after the wait, and keeps them after the turn of a loop has
+            // ended. Each turn therefore needs a different name.
+            let name = name_in_turn(&self.own_name(name));
+            let awaited = AwaitedChildren::new(self, &name);
+            let results = self.run_children(&name, options, jobs).await;
+            awaited.end();
+            results
+        }
     }
 
     async fn run_children<R: DeserializeOwned>(
         &self,
         name: &str,
-        on: EdgeKind,
+        options: RunAllOptions,
         jobs: impl Iterator<Item: IntoJob> + Send,
     ) -> Result<Vec<R>, Error> {
-        check_outside_step(self, name)?;
         let state = self.run_state().await?;
         // Every attempt would pass the same invalid job.
         let refused = |error: Error| match error {
@@ -91,9 +183,7 @@ impl JobCtx {
             error => error,
         };
         let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>().map_err(refused)?;
-        // The server names the children after the wait, and keeps them after the turn of a loop has ended.
-        // Each turn therefore needs a different name.
-        let (name, digest) = (&name_in_turn(&self.own_name(name)), digest_of(&jobs));
+        let digest = digest_of(&jobs);
         let claim = state.claim(name, StepKind::Wait)?;
         if state.ended_wait(name).is_none() {
             self.check_not_cancelled(state, name)?;
@@ -102,7 +192,7 @@ impl JobCtx {
                 state.let_earlier_outcomes_return().await;
                 self.commit_branch(state, name).await?;
                 state.check_room(name, 0)?;
-                let batch = self.start_children(name, on, &digest).await?;
+                let batch = self.start_children(name, options, &digest).await.map_err(refused)?;
                 match batch.add_once(CHILDREN, jobs).await {
                     Ok(_) => self.outlast_outage(|| batch.close()).await.map(drop),
                     // The batch was cancelled. The wait below gets a signal that reports this.
@@ -114,6 +204,12 @@ impl JobCtx {
         }
         let ended = self.wait(state, within(name, Duration::MAX)).await?;
         claim.keep();
+        if let Some(ChildrenFailed { cause, job, error }) = ended.read() {
+            let source = Box::new(ChildFailed { cause, job_id: job, error });
+            // Every attempt would read the same outcome.
+            state.misuse(source.to_string());
+            return Err(Error::Step { name: name.to_owned(), source });
+        }
         let failed = |why: String| Error::Step { name: name.to_owned(), source: why.into() };
         if decode::<StartedChildren>(name, ended.value.as_ref())?
             .digest
@@ -129,7 +225,12 @@ impl JobCtx {
         result.ok_or_else(|| failed(error.unwrap_or_else(|| "its signal has no results".to_owned())))
     }
 
-    async fn start_children(&self, name: &str, on: EdgeKind, digest: &str) -> Result<BatchHandle, Error> {
+    async fn start_children(
+        &self,
+        name: &str,
+        RunAllOptions { on, timeout }: RunAllOptions,
+        digest: &str,
+    ) -> Result<BatchHandle, Error> {
         self.flush_output().await;
         let node = CHILDREN.to_owned();
         let lease = lease_of(&self.running().delivery);
@@ -142,7 +243,9 @@ impl JobCtx {
             }],
             ..WorkflowSpec::default()
         };
-        let options = WorkflowOptions { digest: Some(digest.to_owned()), ..WorkflowOptions::default() };
+        // A timeout that is computed from a deadline may have passed already.
+        let deadline_ms = timeout.map(|timeout| millis(timeout).max(1));
+        let options = WorkflowOptions { digest: Some(digest.to_owned()), deadline_ms, on_failure: None };
         let started = self.call(StartWorkflow { spec: Box::new(spec), options: Box::new(options) }).await?;
         Ok(BatchHandle::of_parent(self, NodeRef { workflow: started.id.to_string(), node }))
     }

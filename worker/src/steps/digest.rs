@@ -13,6 +13,8 @@ use crate::job::Job;
 
 /// The number of parts that fit into a digest. Each has a name of 6 digits, a value of 8, and two separators.
 const PARTS_MAX: usize = DIGEST_BYTES_MAX / 16;
+/// The number of these parts that options may take from the fields of the payloads.
+const OPTION_PARTS_MAX: usize = 32;
 
 pub(super) fn digest_of(jobs: &[Job]) -> String {
     let mut parts = BTreeMap::from([("count".to_owned(), Sha256::new_with_prefix(jobs.len().to_string()))]);
@@ -26,6 +28,9 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
         let group = &job.meta().group;
         places.update(format!("{:?} {group:?}", job.queue_name().as_str()));
     }
+    let subjects = parts.entry("subjects".to_owned()).or_default();
+    jobs.iter().for_each(|job| subjects.update(format!("{:?}", job.meta().subject())));
+    parts.extend(orders_of_options(jobs));
     let (mut ranks, mut unstable) = (BTreeMap::new(), BTreeSet::new());
     for (index, job) in jobs.iter().enumerate() {
         let next_rank = ranks.len();
@@ -50,6 +55,31 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
     let parts: BTreeMap<_, _> =
         parts.into_iter().map(|(path, hash)| (name(&path), hash.finalize())).collect();
     Vec::from_iter(parts.iter().map(|(name, hash)| format!("{name}:{}", hex::encode(&hash[..4])))).join(",")
+}
+
+/// Returns a part for each option in which the jobs differ. Its name has the sorted values, so that only their
+/// order is compared. A value that is new in each run, such as a trace id, then gives another name.
+fn orders_of_options(jobs: &[Job]) -> impl Iterator<Item = (String, Sha256)> {
+    let mut options = BTreeMap::<&str, Vec<(usize, String)>>::new();
+    for (index, job) in jobs.iter().enumerate() {
+        let (meta, tags) = (job.meta(), job.spec().options.as_ref().map_or(&[][..], |it| &it.tags));
+        let own = [
+            (" priority", job.spec().priority.to_string()),
+            (" tags", format!("{:?}", BTreeSet::from_iter(tags))),
+            (" labels", format!("{:?}", BTreeSet::from_iter(meta.needs()))),
+        ];
+        for (name, value) in
+            own.into_iter().chain(meta.headers.iter().map(|(name, it)| (&**name, it.clone())))
+        {
+            options.entry(name).or_default().push((index, value));
+        }
+    }
+    options.retain(|_, values| values.len() != jobs.len() || values.iter().any(|it| it.1 != values[0].1));
+    options.into_iter().take(OPTION_PARTS_MAX).map(|(name, values)| {
+        let mut sorted = Vec::from_iter(values.iter().map(|(_, value)| value));
+        sorted.sort_unstable();
+        (format!("option {name:?} {sorted:?}"), Sha256::new_with_prefix(format!("{values:?}")))
+    })
 }
 
 fn fields_of(data: &[u8], rank: usize) -> BTreeMap<String, Vec<String>> {
@@ -106,6 +136,25 @@ mod tests {
         assert!(digests_agree(&digest("q", ["a", "b"]), &digest("q", ["a", "b"])));
         assert!(!digests_agree(&digest("q", ["a", "b"]), &digest("q", ["b", "a"])));
         assert!(!digests_agree(&digest("q", ["a", "b"]), &digest("r", ["a", "b"])));
+    }
+
+    #[test]
+    fn digest_covers_the_order_of_each_option_but_not_new_values() {
+        let options: [fn(Job, &str) -> Job; 5] = [
+            |job, it| job.subject(it),
+            |job, it| job.tag(it),
+            |job, it| job.needs([it]),
+            |job, it| job.header("tenant", it),
+            |job, it| job.priority((it == "a").into()),
+        ];
+        for option in options {
+            let digest = |values: [&str; 2]| {
+                let job = || Job::of_kind("k").header("request", rand::random::<u64>().to_string());
+                digest_of(&values.map(|it| option(job(), it)))
+            };
+            assert!(digests_agree(&digest(["a", "b"]), &digest(["a", "b"])));
+            assert!(!digests_agree(&digest(["a", "b"]), &digest(["b", "a"])));
+        }
     }
 
     #[test]

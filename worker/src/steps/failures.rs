@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use windlass_protocol::job::WaitType;
 use windlass_protocol::job::{JobState, OnCancel, clip};
 use windlass_protocol::limits::DELAY_MS_MAX;
 use windlass_protocol::requests::{Forgotten, StepKind, ops};
@@ -202,7 +203,9 @@ impl JobCtx {
                     // The job cannot be suspended while other steps run, and they may be waiting for this
                     // one. The backoff then passes in the worker.
                     if state.ended_wait(&wait).is_some() || !state.activity.has_steps_for(left()).await {
-                        self.wait(state, within(&wait, left())).await?;
+                        let mut backoff = within(&wait, left());
+                        (backoff.purpose, backoff.step) = (WaitType::StepRetry, Some(name.to_owned()));
+                        self.wait(state, backoff).await?;
                     }
                     (failures, forgotten) =
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use windlass_protocol::id::JobId;
 use windlass_protocol::job::Payload;
 use windlass_protocol::limits;
 use windlass_protocol::requests::ops::{OpenWait, SaveValue};
@@ -19,7 +20,7 @@ use super::waits::check_outside_step;
 use super::{decode, encode, is_inside_step};
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::{derived_id, random_id};
+use crate::job::random_id;
 use crate::json::unknown::UnknownFields;
 use crate::mutex::Mutex;
 
@@ -164,7 +165,7 @@ pub(super) fn key_of(step: &str) -> String {
 }
 
 fn shortened(name: String) -> String {
-    if name.len() > limits::STEP_NAME_BYTES_MAX { derived_id(&name).to_string() } else { name }
+    if name.len() > limits::STEP_NAME_BYTES_MAX { JobId::derived(&name).to_string() } else { name }
 }
 
 fn enclosing_loops() -> Vec<String> {

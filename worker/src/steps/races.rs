@@ -163,6 +163,7 @@ impl JobCtx {
             }
         }
         let _alone = state.committing.lock().await;
+        Box::pin(self.cancel_abandoned(state)).await?;
         self.save_failures(state, next).await?;
         let Some(value) = new_losses(state) else { return Ok(()) };
         let mut save = self.new_save(RACED_STEP, value);

@@ -1,6 +1,6 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -33,7 +33,7 @@ const MISUSES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
     /// The position of the job's namespace among those of the worker.
-    pub(super) member: usize,
+    pub(crate) member: usize,
     state: OnceLock<Box<RunState>>,
 }
 
@@ -126,6 +126,8 @@ pub(super) struct RunState {
     /// The failures that steps have returned.
     pub(super) raised: Mutex<BTreeMap<String, Raised>>,
     pub(super) races: Mutex<Races>,
+    /// The waits of the dropped calls of `run_all` whose children have yet to be cancelled.
+    pub(super) abandoned: Mutex<BTreeSet<String>>,
     /// Held while failures and lost races are saved, so that no new work begins before that.
     pub(super) committing: tokio::sync::Mutex<()>,
     /// A counter that grows with each call of a step or wait, and the notification of each claim of a name.

@@ -1,5 +1,6 @@
 //! Sends the open waits of a run to the server, and ends the run if that suspends the job.
 
+use windlass_protocol::id::JobId;
 use windlass_protocol::requests::ops::{AwaitAny, OpenWait};
 use windlass_protocol::requests::{ErrorCode, StepKind, StepView};
 use windlass_protocol::time::Timestamp;
@@ -10,7 +11,6 @@ use super::loops::{note_opened, record_used_name};
 use super::run_state::{RunState, Stored};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
-use crate::job::derived_id;
 use crate::stop::StopLevel;
 
 /// Keeps a wait open until it is dropped.
@@ -147,7 +147,7 @@ impl JobCtx {
 fn continue_joint_wait(state: &RunState, waits: &mut [OpenWait]) {
     let mut names = Vec::from_iter(waits.iter().map(|wait| wait.name.as_str()));
     names.sort_unstable();
-    let name = format!("first-{}", derived_id(&names.join("\n")));
+    let name = format!("first-{}", JobId::derived(names.join("\n")));
     if let Some(joint) = state.get(&name, StepKind::Wait) {
         record_used_name(&name, StepKind::Wait);
         waits.iter_mut().for_each(|wait| wait.until_ms = wait.deadline(joint.at));

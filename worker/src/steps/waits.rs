@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use windlass_protocol::job::{OnCancel, Payload};
+use windlass_protocol::job::{OnCancel, Payload, WaitType};
 use windlass_protocol::limits;
 use windlass_protocol::requests::ops::{GetTime, OpenWait};
 use windlass_protocol::requests::{StepKind, StepState};
@@ -18,6 +18,7 @@ use super::{CURRENT_STEP, decode};
 use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::timestamp;
+use crate::signal::SignalName;
 
 /// The step in which a compensation saves the positions of the series.
 const SERIES_STEP: &str = "windlass:series";
@@ -56,7 +57,8 @@ impl JobCtx {
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Error> {
-        self.value_of::<IgnoredAny>(within(&self.own_name(name), duration), false).await.map(drop)
+        let wait = OpenWait { purpose: WaitType::Sleep, ..within(&self.own_name(name), duration) };
+        self.value_of::<IgnoredAny>(wait, false).await.map(drop)
     }
 
     /// Like [`sleep`](JobCtx::sleep), until a time of the server's clock.
@@ -65,7 +67,7 @@ impl JobCtx {
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn sleep_until(&self, name: &str, time: SystemTime) -> Result<(), Error> {
         let mut wait = within(&self.own_name(name), Duration::MAX);
-        wait.until_ms = Some(timestamp(time));
+        (wait.purpose, wait.until_ms) = (WaitType::Sleep, Some(timestamp(time)));
         self.value_of::<IgnoredAny>(wait, false).await.map(drop)
     }
 
@@ -93,10 +95,10 @@ impl JobCtx {
     ///   case in a blocking handler, a spawned task and a handler for many jobs.
     pub async fn wait_for<T: DeserializeOwned>(
         &self,
-        name: &str,
+        name: impl SignalName<T>,
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
-        self.value_of(within(name, timeout), true).await
+        self.value_of(within(name.as_name(), timeout), true).await
     }
 
     /// Waits, and returns the value of the signal, or `None` after the timeout. `is_signal` says whether
@@ -148,10 +150,10 @@ impl JobCtx {
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn receive<T: DeserializeOwned>(
         &self,
-        series: &str,
+        series: impl SignalName<T>,
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
-        let state = self.run_state().await?;
+        let (state, series) = (self.run_state().await?, series.as_name());
         let skipped = self.series_before_cancellation(state).await?.remove(series);
         let position = state.change_series(|all| all.get(series).copied());
         let (waits, received) = position.max(skipped).unwrap_or_default();

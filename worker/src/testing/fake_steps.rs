@@ -10,6 +10,7 @@ use windlass_protocol::requests::ops::{
 };
 use windlass_protocol::requests::{
     ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
+    TooLate,
 };
 use windlass_protocol::step::first_signal;
 use windlass_protocol::time::Timestamp;
@@ -100,7 +101,7 @@ impl FakeSteps {
         };
         let SendSignal { mut name, mode, value, key, .. } = signal;
         if mode == Append && self.closed.contains(&(id, name.clone())) {
-            return Err(ApiError::new(ErrorCode::Conflict, "the job has closed this series"));
+            return Err(ApiError::too_late(TooLate::Ended, "the job has closed this series".to_owned()));
         }
         if key.is_some_and(|key| !self.keys.insert((id, name.clone(), key))) {
             return Ok(SignalSent { duplicate: true });
@@ -118,7 +119,7 @@ impl FakeSteps {
             Some(StepState::Signalled) => true,
             Some(state) => {
                 let text = format!("the step {name:?} is already {}", state.name());
-                return Err(ApiError::new(ErrorCode::Conflict, text));
+                return Err(ApiError::too_late(TooLate::TimedOut, text));
             }
         };
         if !duplicate {

@@ -69,6 +69,8 @@ pub struct WorkerBuilder {
     /// queue names.
     declared_queues: Vec<QueueName>,
     subscriptions: Vec<(String, Vec<String>, Option<u64>)>,
+    /// The kind of the failure hook for each job kind.
+    failure_hooks: std::collections::BTreeMap<String, String>,
     strict: bool,
     concurrency: u32,
     prefetch: bool,
@@ -108,6 +110,7 @@ impl WorkerBuilder {
             has_listed_queues: false,
             declared_queues: Vec::new(),
             subscriptions: Vec::new(),
+            failure_hooks: Default::default(),
             strict: false,
             concurrency: CONCURRENCY_DEFAULT,
             prefetch: false,
@@ -408,6 +411,8 @@ impl WorkerBuilder {
         for wrap in &self.layers {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }
+        let failure_hooks =
+            super::failure_hooks::FailureHooks::new(self.failure_hooks, targets.len(), &mut self.handlers);
         let subscriptions = self.subscriptions.into_iter().map(|(queue, topics, expires_ms)| {
             let queue = QueueName::new(&queue)?;
             Ok(Subscribe { queue, topics, filter: String::new(), expires_ms, keep_others: false })
@@ -424,6 +429,7 @@ impl WorkerBuilder {
             labels: self.labels,
             subscription: subscription(queues, &self.declared_queues, self.strict)?,
             subscriptions,
+            failure_hooks,
             concurrency: self.concurrency,
             prefetch: self.prefetch,
             registry: Arc::new(HandlerRegistry {

@@ -54,6 +54,7 @@ impl<'a> Target<'a> {
         match to {
             Recipient::Job(id, queue) => Target::job(id, queue),
             Recipient::Node(_) => Target::Nothing,
+            Recipient::Unique(queue, _) => Target::Queue(queue),
         }
     }
 

@@ -1,9 +1,12 @@
 //! Reads and changes the state that links a job to its workflow and to its steps.
 
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{AttemptOutcome, Job, JobSpec, Json, RunState};
-use crate::id::WorkflowId;
+use crate::id::{JobId, WorkflowId};
+use crate::names::named_enum;
+use crate::time::Timestamp;
 
 /// The maximum length of [`RunState::late_calls`]. Older names are dropped.
 const LATE_CALLS_MAX: usize = 16;
@@ -46,6 +49,41 @@ impl Stepping {
     }
 }
 
+named_enum! {
+    /// The purpose of a wait, as its library has stated it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+    pub enum WaitType {
+        /// The wait is for a signal, for children or for a budget.
+        #[default]
+        Signal = "signal",
+        /// The wait is for its deadline.
+        Sleep = "sleep",
+        /// The wait is the backoff between two tries of a step.
+        StepRetry = "step_retry",
+    }
+}
+
+impl WaitType {
+    pub(crate) fn is_signal(&self) -> bool {
+        *self == WaitType::Signal
+    }
+}
+
+/// The facts about a wait that a suspended job stores, so that showing the job needs no read of its steps.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WaitDetail {
+    /// The purpose.
+    #[serde(rename = "type", skip_serializing_if = "WaitType::is_signal")]
+    pub purpose: WaitType,
+    /// The step that a `step_retry` tries again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
+    /// The deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+}
+
 impl RunState {
     /// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
     /// That list is empty for a wait for one signal.
@@ -55,9 +93,15 @@ impl RunState {
         [first].into_iter().chain(self.other_waits.as_deref().into_iter().flatten().cloned()).collect()
     }
 
+    /// Returns the id of the job's latest failure hook. A hook has none.
+    pub fn hook(&self) -> Option<JobId> {
+        self.hook.filter(|_| self.ended.is_none())
+    }
+
     /// Marks the job as one that has steps and is not suspended.
     pub fn set_active(&mut self) {
-        (self.steps, self.awaits, self.other_waits) = (Some(Stepping::Active), None, None);
+        self.steps = Some(Stepping::Active);
+        (self.awaits, self.other_waits, self.wait_details) = (None, None, None);
     }
 
     /// Remembers a call that has come after a suspension and woken the job.

@@ -7,6 +7,7 @@
 mod pointers;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
@@ -20,8 +21,10 @@ use serde_json::value::RawValue;
 
 pub use self::pointers::{Empty, Json, Sparse};
 use super::unique::UniqueOption;
-use super::{Job, JobOptions, Membership, OnCancel, ROUTING_KEY_BYTES_MAX, Stepping, amqp};
-use crate::id::WorkflowId;
+use super::{
+    EndedJob, Job, JobOptions, Membership, OnCancel, ROUTING_KEY_BYTES_MAX, Stepping, WaitDetail, amqp, hook,
+};
+use crate::id::{JobId, WorkflowId};
 use crate::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, STEP_NAME_BYTES_MAX};
 use crate::time::Timestamp;
 
@@ -57,6 +60,17 @@ pub mod header {
     pub const SUBJECT: &str = "windlass-subject";
     /// Holds [`RunState::steps`](super::RunState::steps).
     pub const STEPS: &str = "windlass-steps";
+    /// Holds [`RunState::hook`](super::RunState::hook).
+    pub const HOOK: &str = "windlass-hook";
+    /// Holds [`RunState::waiting_for`](super::RunState::waiting_for).
+    pub const WAITING_FOR: &str = "windlass-waiting-for";
+    /// Holds [`RunState::wait_details`](super::RunState::wait_details).
+    pub const WAIT_DETAILS: &str = "windlass-wait-details";
+    /// Holds [`RunState::ended`](super::RunState::ended).
+    pub const ENDED: &str = "windlass-ended";
+    /// The headers whose values a page or a command shows in a readable form of its own.
+    pub const SHOWN_ELSEWHERE: [&str; 7] =
+        [AMQP_PROPERTIES, OUTPUT, PROGRESS, WAITING_FOR, WAIT_DETAILS, HOOK, ENDED];
     /// Holds [`RunState::output`](super::RunState::output).
     pub const OUTPUT: &str = "windlass-output";
     /// Holds [`RunState::progress`](super::RunState::progress).
@@ -208,6 +222,10 @@ fields! {
         awaits: Option<Json<Vec<String>>> = "windlass-awaits";
         /// The name and the signals of each further wait, if the job is suspended at several.
         other_waits: Option<Json<Vec<(String, Vec<String>)>>> = "windlass-waits";
+        /// The type and the deadline of each wait at which the job is suspended, by its name.
+        wait_details: Option<Json<BTreeMap<String, WaitDetail>>> = header::WAIT_DETAILS, free: HEADERS_BYTES_MAX;
+        /// Only in a view of the job: the JSON of [`JobView::waiting_for`](crate::requests::JobView::waiting_for).
+        waiting_for: Option<String> = header::WAITING_FOR, free: HEADERS_BYTES_MAX;
         /// The last wait whose signal has woken the job.
         woken_by: Option<String> = "windlass-woken-by", free: STEP_NAME_BYTES_MAX;
         /// The sequence number that the job had in its queue, if it was last suspended for a budget.
@@ -223,6 +241,15 @@ fields! {
         on_cancel: Option<OnCancel> = "windlass-on-cancel";
         /// When the job was woken to compensate.
         cancelled_at: Option<Timestamp> = "windlass-cancelled-at", free: DIGITS_MAX;
+        /// The signals of the waits for several signals, or for a series, that a cancellation has interrupted.
+        interrupted_signals: Option<Json<Vec<String>>> = "windlass-interrupted-signals", free: HEADERS_BYTES_MAX;
+        /// Whether the job's cancellation starts no failure hook, because the job was terminated, replaced or
+        /// already dead.
+        skips_hook: bool = "windlass-skips-hook", free: 1;
+        /// The job's latest failure hook. In a hook, it is the one before it.
+        hook: Option<JobId> = header::HOOK, free: 36;
+        /// In a failure hook: the job that has ended.
+        ended: Option<Json<EndedJob>> = header::ENDED, free: hook::ENCODED_BYTES_MAX;
         /// Set if the job has output. The text tells its readers how the output has ended.
         output: Option<String> = header::OUTPUT, free: 64;
         /// The last progress, as a JSON pair of its offset in the output and the report.
@@ -358,6 +385,7 @@ parsed! {
     u32 = 0, |text| text.parse().unwrap_or(0), |count| (count > 0).then(|| count.to_string());
     Option<u64> = None, |text| text.parse().ok(), |number| Some(number?.to_string());
     Option<Timestamp> = None, |text| text.parse().ok().map(Timestamp), |at| Some(at?.0.to_string());
+    Option<JobId> = None, |text| text.parse().ok(), |id| Some(id?.to_string());
     Option<Membership> = None, parse_membership, |of| of.map(format_membership);
 }
 
@@ -625,10 +653,12 @@ fn decode_only_group<D: Decoder>(decoder: &mut D, (before, after): AroundGroup) 
 bincode::impl_borrow_decode!(Metadata);
 
 /// In JSON, the headers are a list of pairs. `redeliver: false` is left out, because no stored job has it as
-/// a header. The JSON of a job has a member for it.
+/// a header, and so is `waiting_for`. The JSON of a job has members for them.
 impl Serialize for Metadata {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_shown = |(name, value): &(String, String)| name != header::REDELIVER || value != "0";
+        let is_shown = |(name, value): &(String, String)| {
+            name != header::WAITING_FOR && (name != header::REDELIVER || value != "0")
+        };
         serializer.collect_seq(self.to_headers().into_iter().filter(is_shown))
     }
 }

@@ -70,6 +70,12 @@ fn released_options(headers: &Headers) -> impl Encode {
 fn released_count(headers: &Headers) -> (usize, usize) {
     let mut free = std::collections::BTreeMap::from([
         ("exchange", 255),
+        ("skips-hook", 1),
+        ("wait-details", HEADERS_BYTES_MAX),
+        ("waiting-for", HEADERS_BYTES_MAX),
+        ("interrupted-signals", HEADERS_BYTES_MAX),
+        ("hook", 36),
+        ("ended", 32 * 1024),
         ("routing-key", 255),
         ("dead-letter", 0),
         ("redeliver", 1),

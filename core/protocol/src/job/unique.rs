@@ -131,7 +131,7 @@ impl OnConflict {
 }
 
 /// The stored form of a unique key, which is 16 bytes of a hash.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UniqueKey(pub [u8; 16]);
 
 impl Unique {

@@ -67,6 +67,21 @@ pub enum ErrorReason {
     ForeignWorker,
     /// `Conflict`: an idempotency key was already used for other content.
     KeyReused,
+    /// `Conflict`: the job will never read the signal.
+    TooLate(TooLate),
+}
+
+named_enum! {
+    /// Why a job will never read a signal.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+    pub enum TooLate {
+        /// The job has succeeded or expired, or has closed the series.
+        Ended = "ended",
+        /// The wait for the signal has timed out.
+        TimedOut = "timed_out",
+        /// The job was cancelled. It may still be running or compensating.
+        Cancelled = "cancelled",
+    }
 }
 
 /// An error response.
@@ -199,6 +214,11 @@ impl ApiError {
         ApiError::new(ErrorCode::Conflict, text).because(ErrorReason::KeyReused)
     }
 
+    /// Creates the error for a signal that its job will never read.
+    pub fn too_late(why: TooLate, message: String) -> ApiError {
+        ApiError::new(ErrorCode::Conflict, message).because(ErrorReason::TooLate(why))
+    }
+
     /// Returns what the error means for a request that is executed completely or not at all, such as an
     /// enqueue. For others, use [`meaning_for`](ApiError::meaning_for).
     pub fn meaning(&self) -> ErrorMeaning {
@@ -212,6 +232,7 @@ impl ApiError {
             (Some(ErrorReason::TokenEnded), _) => ("token_ended", RetryAdvice::Never),
             (Some(ErrorReason::ForeignWorker), _) => ("foreign_worker", RetryAdvice::Never),
             (Some(ErrorReason::KeyReused), _) => ("idempotency_key_reused", RetryAdvice::Never),
+            (Some(ErrorReason::TooLate(why)), _) => (why.name(), RetryAdvice::Never),
             (None, Busy | Timeout) => (name, RetryAdvice::Soon),
             (None, StoreFull) => (name, RetryAdvice::AfterRoom),
             // After a failure of the store, a restart or another node takes over with the same leases.

@@ -11,3 +11,4 @@ pub(super) mod show;
 pub(super) mod steps;
 pub(super) mod summary;
 pub(super) mod update;
+pub(super) mod waiting;

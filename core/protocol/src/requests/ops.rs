@@ -46,8 +46,8 @@ pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use results::{EndedJobs, Response};
 pub use schedules::{LastRuns, RunList};
 pub use steps::{
-    AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
-    SignalMode, StepSaved,
+    AwaitAny, EndedWaits, FailuresReset, GENERATED_KEY_PREFIX, JobWoken, OpenWait, Recipient, ResetFailures,
+    SaveValue, SendSignal, SignalMode, StepSaved,
 };
 pub use store::StoreStatus;
 pub use table::*;

@@ -16,7 +16,7 @@ use super::jobs::read;
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{AttemptOutcome, JobState, Metadata, Payload, header};
+use crate::job::{AttemptOutcome, EndedJob, JobState, Metadata, Payload, header};
 use crate::requests::schedules::{Overlap, ScheduleOptions, ScheduleSpec, When};
 use crate::retry::Backoff;
 use crate::shown::shell_word;
@@ -121,6 +121,16 @@ impl JobView {
     /// Returns the job's group.
     pub fn group(&self) -> Option<&str> {
         self.meta.group()
+    }
+
+    /// If the job is a failure hook, returns the job whose end has started it.
+    pub fn ended(&self) -> Option<&EndedJob> {
+        self.meta.run.ended.as_deref()
+    }
+
+    /// Returns the id of the job's latest failure hook, which is in the same queue.
+    pub fn hook(&self) -> Option<JobId> {
+        self.meta.run.hook()
     }
 
     /// Returns the value of one of the [application's headers](Metadata::headers).

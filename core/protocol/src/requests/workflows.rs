@@ -6,7 +6,10 @@ mod view;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-pub use spec::{Edge, EdgeKind, NodeSpec, NodeWork, ParentSpec, WorkflowOptions, WorkflowSpec};
+pub use spec::{
+    ChildrenFailed, Edge, EdgeKind, FailureCause, NodeSpec, NodeWork, ParentSpec, WorkflowOptions,
+    WorkflowSpec,
+};
 pub use view::{
     BatchAdded, BatchCounts, NodeResults, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowPage,
     WorkflowParent, WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The maximum length of a digest, in bytes.
-pub const DIGEST_BYTES_MAX: usize = 1_024;
+pub const DIGEST_BYTES_MAX: usize = 2_048;
 
 /// Returns whether two digests can describe the same children.
 ///

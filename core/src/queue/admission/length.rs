@@ -10,6 +10,7 @@ pub use crate::job::length::Length;
 use crate::job::length::QueueLoad;
 use crate::job::{JobSpec, JobState};
 use crate::queue::effect::Refusal;
+use crate::queue::ended::hooks;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{EnqueueOutcome, LengthLimits, LengthView};
 use crate::time::{Mono, Now};
@@ -109,6 +110,10 @@ impl Queue {
                 Arc::make_mut(&mut entry.job).meta_mut().envelope.is_dead_lettered = true;
             }
             self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
+            // A hook would take the place of its job, so that the queue would never get shorter.
+            if self.ended.hooks.0.contains_key(&entry.job.kind) {
+                hooks::skip(&mut entry.job);
+            }
             self.end_waiting(now, entry, JobState::Cancelled, OVER_LENGTH.to_owned(), fx);
         }
         self.loads.set_trimming(self.length().exceeds(max).then_some(max));

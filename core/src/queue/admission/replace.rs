@@ -81,13 +81,13 @@ impl Queue {
         if let Some(no) = self.lease_no(id) {
             self.supersede_running(no, successor, fx);
         } else if !self.reruns.has_begun(id)
-            && let Some(RemovedJob { place: Some(place), job }) = self.remove_job(id, known)
+            && let Some(RemovedJob { place: Some(place), mut job }) = self.remove_job(id, known)
         {
+            let reason = format!("{REPLACED}{successor}");
+            Arc::make_mut(&mut job).past_mut().reason.clone_from(&reason);
             match job.on_cancel() {
                 Some(_) => self.wake_to_compensate(now, place, job, fx),
-                None => {
-                    self.finish(now, place, job, JobState::Cancelled, format!("{REPLACED}{successor}"), fx)
-                }
+                None => self.finish(now, place, job, JobState::Cancelled, reason, fx),
             };
         }
     }

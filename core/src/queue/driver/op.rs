@@ -311,6 +311,8 @@ pub enum StoreQuery {
         enqueued_at: Option<Timestamp>,
         /// The names of the steps, one on each line.
         name: String,
+        /// The receipt of a signal, if the store may have it.
+        receipt: Option<Box<Lookup>>,
     },
 }
 
@@ -323,6 +325,7 @@ pub struct StoreFindings {
     pub(super) dead: Vec<Stored>,
     pub(super) purged: Vec<Stored>,
     pub(super) steps: StoredSteps,
+    pub(super) has_receipt: bool,
     /// The records of the requested unique keys, and of the unique keys of the jobs that were found.
     pub(super) holders: Vec<unique::KeyRecord>,
 }
@@ -342,7 +345,10 @@ impl StoreQuery {
             StoreQuery::Job(lookup) => found.job = read::by_id(store, queue, lookup)?,
             StoreQuery::Dead(ids) => found.dead = read::dead(store, queue, ids)?,
             StoreQuery::Purge(step) => found.purged = step.read(store, queue)?,
-            StoreQuery::Step { job, enqueued_at, name } => {
+            StoreQuery::Step { job, enqueued_at, name, receipt } => {
+                if let Some(receipt) = receipt {
+                    found.has_receipt = !read::known(store, queue, std::slice::from_ref(receipt))?.is_empty();
+                }
                 if enqueued_at.is_none() {
                     found.job = read::by_id(store, queue, job)?;
                 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use super::leases::LeaseNo;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobState, OnCancel};
+use crate::job::{Job, JobState, Json, OnCancel};
 use crate::limits::WORKFLOW_RETENTION_MS_DEFAULT;
 use crate::queue::admin::{Attempts, HELD_MS_MIN, RemovedJob};
 use crate::queue::admission::replace::replaced_reason;
 use crate::queue::command::{CancelMode, Known};
 use crate::queue::effect::{QueueOutput, Refusal, Reply};
+use crate::queue::ended::hooks;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::JobView;
 use crate::store::keys::JobPosition;
@@ -47,7 +48,12 @@ impl Queue {
             fx.report_terminated(job);
         }
         let view = match (self.lease_no(&id), on_cancel) {
-            (Some(no), _) => self.cancel_running(now, no, on_cancel, fx),
+            (Some(no), _) => {
+                if terminates {
+                    self.change_running(&id, fx, |job| job.meta_mut().run.skips_hook = true);
+                }
+                self.cancel_running(now, no, on_cancel, fx)
+            }
             _ if ends_descendants => self.show(job, state),
             _ if has_ended => return refuse("it has already ended; you can delete it"),
             (_, Some(OnCancel::Woken)) if state == JobState::Dead => {
@@ -55,9 +61,13 @@ impl Queue {
             }
             (_, Some(OnCancel::Woken)) => self.show(job, state),
             _ => {
-                let Some(RemovedJob { place: Some(place), job }) = self.remove_job(&id, known) else {
+                let Some(RemovedJob { place: Some(place), mut job }) = self.remove_job(&id, known) else {
                     return Err(Refusal::NoJob(id));
                 };
+                // A dead job has had its hook.
+                if terminates || state == JobState::Dead {
+                    hooks::skip(&mut job);
+                }
                 let (job, state) = match on_cancel {
                     Some(_) => (self.wake_to_compensate(now, place, job, fx), JobState::Ready),
                     _ if state == JobState::Dead => {
@@ -141,8 +151,13 @@ impl Queue {
     ) -> Arc<Job> {
         self.free_key(&job, fx);
         fx.report_woken(&job, now.wall);
+        if replaced_reason(&job).is_some() {
+            hooks::skip(&mut job);
+        }
         let options = Arc::make_mut(&mut job).options.get_or_insert_default();
         options.meta.unique = None;
+        let signals = Vec::from_iter(options.meta.run.waits().into_iter().flat_map(|(_, signals)| signals));
+        options.meta.run.interrupted_signals = (!signals.is_empty()).then(|| Json::new(signals));
         options.meta.run.set_active();
         options.meta.run.on_cancel = Some(OnCancel::Woken);
         options.meta.run.cancelled_at = Some(now.wall);

@@ -13,6 +13,7 @@ use crate::limits;
 use crate::queue::JobWarning;
 use crate::queue::admission::replace::replaced_reason;
 use crate::queue::effect::{QueueOutput, Reply};
+use crate::queue::ended::hooks;
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::ErrorCode;
@@ -233,9 +234,13 @@ impl Queue {
             let separator = if reason.is_empty() { "" } else { "; " };
             reason = format!("{reason}{separator}unread signals in its series: {count}");
         }
+        let needs_hook = state != JobState::Succeeded && replaced_reason(&job).is_none();
         let past = Arc::make_mut(&mut job).past_mut();
         past.ended = Some((state, now.wall));
         past.reason = failure::clip(reason, limits::ERROR_BYTES_MAX);
+        if needs_hook {
+            hooks::start(self, now, &mut job, state, fx);
+        }
         self.place_finished(now.wall, from, &job, fx);
         self.notify_end(&job, state, fx);
         job
@@ -254,7 +259,8 @@ impl Queue {
         self.store_dead(now, Some(from), job, reason, fx)
     }
 
-    /// Writes the record of a dead job. `from` is its previous position, if it had one.
+    /// Writes the record of a dead job. `from` is its previous position. A copy of a job has none, and gets
+    /// no hook.
     pub(crate) fn store_dead(
         &mut self,
         now: Now,
@@ -272,6 +278,7 @@ impl Queue {
                 self.ready.block_group(from, &job);
             }
             self.remove_record(from, fx);
+            hooks::start(self, now, &mut job, JobState::Dead, fx);
         }
         self.write_at(place, &job, fx);
         self.ended.add(place, &job, self.steps.sizes.of(&job), now.wall);

@@ -114,7 +114,7 @@ impl Queue {
         if old.as_ref() != Some(&new) {
             let stored = StoredSteps::from_iter(old.map(|old| (names::OUTPUT_HEAD.to_owned(), old)));
             self.write_step(
-                &Records { owner, stored, is_dead: false, not_before: None },
+                &Records { owner, stored, is_dead: false, is_for_children: false, not_before: None },
                 names::OUTPUT_HEAD,
                 Some(new),
                 fx,

@@ -6,15 +6,17 @@ use windlass_protocol::budget::WAIT_PREFIX;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{Job, JobState, Payload};
+use crate::job::{Job, JobState, OnCancel, Payload};
 use crate::limits;
 use crate::queue::admin::{Attempts, RemovedJob};
 use crate::queue::command::Known;
 use crate::queue::effect::{Refusal, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::{StepKind, StepState};
-use crate::step::{SERIES_ADVANCED, StepOptions, StepRecord, StoredSteps, first_signal, names};
-use crate::time::Now;
+use crate::requests::{StepKind, StepState, TooLate};
+use crate::step::{
+    Receipt, SERIES_ADVANCED, StepAction, StepOptions, StepRecord, StoredSteps, first_signal, names,
+};
+use crate::time::{Now, Timestamp};
 
 /// Returns the waits that a job is suspended at, each with its signals.
 pub(super) fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
@@ -35,6 +37,71 @@ pub(crate) struct SignalTarget<'a> {
     pub(super) records: &'a Records,
     /// The name of the signal, or of its series.
     pub(super) name: &'a str,
+}
+
+/// A command that sends a single signal, or the next one of a series.
+pub(super) struct NewSignal<'a> {
+    pub(super) id: JobId,
+    pub(super) known: Known,
+    pub(super) stored: StoredSteps,
+    pub(super) name: &'a str,
+    pub(super) action: StepAction,
+    pub(super) options: &'a StepOptions,
+    pub(super) receipt: Option<Receipt>,
+    /// Whether the store has the receipt.
+    pub(super) has_receipt: bool,
+}
+
+impl NewSignal<'_> {
+    /// Stores the signal with its receipt. Returns 1, 0 for a duplicate, or [`SERIES_ADVANCED`].
+    pub(super) fn store(self, queue: &mut Queue, now: Now, fx: &mut EffectsBuilder) -> Result<u64, Refusal> {
+        let NewSignal { id, known, stored, name, action, options, receipt, has_receipt } = self;
+        let earlier = receipt.filter(|receipt| has_receipt || queue.holds(&receipt.id));
+        // The job may be a newer one with the same unique key, so this comes first.
+        if earlier.is_some_and(|receipt| !receipt.is_by_value) {
+            return Ok(0);
+        }
+        let outcome = queue.records_for_signal(&id, &known, stored).and_then(|mut records| {
+            records.is_for_children = matches!(action, StepAction::Signal { is_from_children: true, .. });
+            let target = SignalTarget { known, records: &records, name };
+            match action {
+                StepAction::Signal { value, .. } => {
+                    queue.single_signal(now, target, value, options, fx).map(u64::from)
+                }
+                StepAction::Append(value) => queue.append_signal(now, target, value, options.key.clone(), fx),
+                _ => Ok(0),
+            }
+        });
+        match (outcome, receipt) {
+            (Err(Refusal::NoJob(_) | Refusal::TooLate { .. }), _) if earlier.is_some() => Ok(0),
+            (Ok(count), Some(receipt)) if count != SERIES_ADVANCED && earlier.is_none() => {
+                queue.remember_alias(now.wall, receipt.id, id, fx);
+                Ok(count)
+            }
+            (outcome, _) => outcome,
+        }
+    }
+}
+
+/// Whether a job's cancellation means that it will never read a signal. `wait` is the record of the wait with
+/// the signal's name.
+///
+/// A compensation may wait for any name, so the signal is refused only if the interrupted work was waiting
+/// for it.
+fn is_interrupted(job: &Job, name: &str, wait: Option<&StepRecord>) -> bool {
+    let run = &job.meta().run;
+    let is_open = |until| wait.is_some_and(|wait| wait.state == StepState::Suspended && wait.at <= until);
+    let is_awaited_again =
+        || open_waits(job).iter().any(|(wait, signals)| wait == name || signals.iter().any(|it| it == name));
+    match (run.on_cancel, run.cancelled_at) {
+        (Some(OnCancel::Requested), _) => is_open(Timestamp::MAX),
+        (Some(OnCancel::Woken), Some(at)) => {
+            let is_listed =
+                run.interrupted_signals.as_ref().is_some_and(|all| all.iter().any(|it| it == name));
+            (is_open(at) || is_listed) && !is_awaited_again()
+        }
+        _ => false,
+    }
 }
 
 /// Why a suspended job is woken. The job stores the name in a header for its next run.
@@ -71,7 +138,7 @@ impl Queue {
     }
 
     /// Like [`Queue::signal`], with an idempotency key or for one turn of a loop.
-    pub(crate) fn single_signal(
+    fn single_signal(
         &mut self,
         now: Now,
         SignalTarget { known, records, name }: SignalTarget<'_>,
@@ -121,19 +188,28 @@ impl Queue {
     ) -> Result<bool, Refusal> {
         let id = records.owner.job;
         let (job, state) = self.job_anywhere(&id, &known)?;
-        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
-        match self.steps.find_step(records, name, StepKind::Wait) {
+        let refuse = |why, advice| Err(Refusal::TooLate { id, state, why, advice });
+        let wait = self.steps.find_step(records, name, StepKind::Wait);
+        let is_cancelled =
+            self.lease_of(&id).is_some_and(|lease| lease.cancel) || is_interrupted(job, name, wait.as_ref());
+        match wait {
             Some(StepRecord { state: StepState::Signalled, .. }) => return Ok(false),
-            _ if job.meta().run.has_early_signal(name) => {
-                return Ok(false);
-            }
+            _ if job.meta().run.has_early_signal(name) => return Ok(false),
             _ if state.is_final() && state != JobState::Dead => {
-                return refuse("a job that has ended takes no new signals");
+                let why = if state == JobState::Cancelled { TooLate::Cancelled } else { TooLate::Ended };
+                return refuse(why, "a job that has ended takes no new signals");
             }
             Some(wait)
                 if wait.state == StepState::TimedOut || wait.deadline.is_some_and(|at| at <= now.wall) =>
             {
-                return refuse("its wait for this signal has timed out");
+                return refuse(TooLate::TimedOut, "its wait for this signal has timed out");
+            }
+            // The hook has cleaned up, and would not learn of the signal.
+            _ if state == JobState::Dead && job.meta().run.hook().is_some() && !records.is_for_children => {
+                return refuse(TooLate::Ended, "its failure hook has been enqueued; retry the job first");
+            }
+            _ if is_cancelled && !records.is_for_children => {
+                return refuse(TooLate::Cancelled, "it was cancelled, and no longer waits for this signal");
             }
             _ => {}
         }
@@ -157,7 +233,7 @@ impl Queue {
 
     /// Stores the next signal of a series. Returns 1, 0 if the series has a signal with this key, or
     /// [`SERIES_ADVANCED`].
-    pub(crate) fn append_signal(
+    fn append_signal(
         &mut self,
         now: Now,
         SignalTarget { known, records, name: series }: SignalTarget<'_>,
@@ -171,7 +247,8 @@ impl Queue {
         }
         let (job, state) = self.job_anywhere(&records.owner.job, &known)?;
         if self.steps.step_record(records, &names::closed(series)).is_some() {
-            return Err(Refusal::WrongState { id: job.id, state, advice: "it has closed this series" });
+            let advice = "it has closed this series";
+            return Err(Refusal::TooLate { id: job.id, state, why: TooLate::Ended, advice });
         }
         // Every run loads the signals that the job has not received yet.
         if self.steps.sizes.of(job) + value.data.len() as u64 > limits::JOB_STEP_BYTES_MAX as u64 {

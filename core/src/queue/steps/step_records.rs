@@ -109,6 +109,8 @@ pub(crate) struct Records {
     pub(super) stored: StoredSteps,
     /// Whether the job is dead. Its steps then count for the size of the dead jobs.
     pub(crate) is_dead: bool,
+    /// Whether the command is a signal from the job's children.
+    pub(super) is_for_children: bool,
     /// The earliest time for a saved step or a new wait, if the job's worker orders them by their times.
     pub(super) not_before: Option<Timestamp>,
 }
@@ -148,12 +150,18 @@ impl Queue {
             !wanted.is_empty()
         });
         let (enqueued_at, name) = (job.map(|job| job.enqueued_at), wanted.join(names::SEPARATOR));
-        is_needed.then(|| StoreQuery::Step { job: self.lookup(id), enqueued_at, name })
+        let receipt = step.receipt.filter(|it| self.may_store(&it.id)).map(|it| self.lookup(it.id));
+        (is_needed || receipt.is_some()).then(|| StoreQuery::Step {
+            job: self.lookup(id),
+            enqueued_at,
+            name,
+            receipt: receipt.map(Box::new),
+        })
     }
 
     pub(crate) fn records_of(&self, job: &Job, stored: StoredSteps) -> Records {
         let owner = StepOwner { queue: self.record.no, job: job.id, enqueued_at: job.enqueued_at };
-        Records { owner, stored, is_dead: false, not_before: None }
+        Records { owner, stored, is_dead: false, is_for_children: false, not_before: None }
     }
 
     /// Stores a record in place of the one with the same name and kind.

@@ -93,26 +93,26 @@ impl Queue {
         }
         // The waits are counted first, because a job whose cancellation was requested ends when it is
         // suspended.
-        let (ended, deadline) = self.check_waits(now.wall, records, waits, fx);
+        let (ended, deadlines) = self.check_waits(now.wall, records, waits, fx);
         let mut result = EndedWaits { ended, cancelled: self.is_cancel_requested(&id), suspended: None };
         if result.ended.is_empty() && !options.keep_running {
             let first = self.steps.find_step(records, &waits[0].name, StepKind::Wait);
             result.suspended = first.map(|wait| wait.into_view(waits[0].name.clone()));
-            self.suspend(now, &id, waits, options, deadline, fx);
+            self.suspend(now, &id, waits, options, &deadlines, fx);
         } else {
             self.mark_running(&id, fx);
         }
         Reply::Waits(Box::new(result))
     }
 
-    /// Stores the waits, and returns those that have ended and the earliest deadline.
+    /// Stores the waits, and returns those that have ended and the deadline of each.
     fn check_waits(
         &mut self,
         now: Timestamp,
         records: &Records,
         waits: &[OpenWait],
         fx: &mut EffectsBuilder,
-    ) -> (Vec<StepView>, Option<Timestamp>) {
+    ) -> (Vec<StepView>, Vec<Option<Timestamp>>) {
         let id = records.owner.job;
         // A signal that came after a deadline must lose against it, also if the job waits only after both.
         let has_passed = waits.iter().any(|wait| wait.until_ms.is_some_and(|until| until < now));
@@ -133,8 +133,7 @@ impl Queue {
             self.steps.order_signals_after(id, passed, now);
         }
         let passed = records.not_before.and(passed).unwrap_or(now);
-        let deadline = waits.iter().filter_map(|wait| self.begin_wait(now, passed, records, wait, fx)).min();
-        (ended, deadline)
+        (ended, waits.iter().map(|wait| self.begin_wait(now, passed, records, wait, fx)).collect())
     }
 
     fn store_end(&mut self, records: &Records, end: &End<'_>, fx: &mut EffectsBuilder) -> StepRecord {
@@ -196,7 +195,7 @@ impl Queue {
         id: &JobId,
         waits: &[OpenWait],
         options: &StepOptions,
-        deadline: Option<Timestamp>,
+        deadlines: &[Option<Timestamp>],
         fx: &mut EffectsBuilder,
     ) {
         let is_for_budget = waits.iter().any(|wait| wait.name.starts_with(WAIT_PREFIX));
@@ -205,14 +204,14 @@ impl Queue {
         }
         let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
         let job = Arc::make_mut(&mut lease.job);
-        job.options.get_or_insert_default().set_awaited(waits);
+        job.options.get_or_insert_default().set_awaited(waits, deadlines);
         job.meta_mut().run.position = seq_of(lease.place).filter(|_| is_for_budget);
         if let Some(past) = job.past.as_mut().filter(|_| !is_for_budget) {
             past.crashes = 0;
             past.attempts = if options.keep_attempts { past.attempts } else { 0 };
         }
         // A job that is only on disk expires when it is loaded, so it must be due by then.
-        let due = deadline.into_iter().chain(job.expires_at()).min();
+        let due = deadlines.iter().flatten().copied().chain(job.expires_at()).min();
         fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
         let ms = due.map_or(limits::DELAY_MS_MAX, |due| due.since_ms(now.wall));
         self.end_attempt(now, id, Verdict::Snooze { ms }, fx);

@@ -189,17 +189,16 @@ impl Recovery {
             return self.queue.limiter.recover(value);
         }
         if key == &keys::length_limits_key(self.queue.record.no)[..] {
-            let read = serde_json::from_slice(value);
-            self.queue.admission.limits = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
-            return Ok(());
+            return read_setting(value).map(|limits| self.queue.admission.limits = limits);
         }
         if key == &keys::retention_key(self.queue.record.no)[..] {
             return self.queue.ended.recover_retention(value);
         }
         if key == &keys::events_key(self.queue.record.no)[..] {
-            let read = serde_json::from_slice(value);
-            self.queue.events = read.map_err(|error| BadRecord::Damaged(error.to_string()))?;
-            return Ok(());
+            return read_setting(value).map(|events| self.queue.events = events);
+        }
+        if key == &keys::hooks_key(self.queue.record.no)[..] {
+            return read_setting(value).map(|hooks| self.queue.ended.hooks.0 = hooks);
         }
         if key != &keys::rate_key(self.queue.record.no)[..] {
             return Err(BadRecord::Damaged("a setting of the queue has an unknown key".to_owned()));
@@ -338,4 +337,8 @@ impl Recovery {
         let effects = queue.seal(fx);
         (queue, effects)
     }
+}
+
+fn read_setting<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, BadRecord> {
+    serde_json::from_slice(value).map_err(|error| BadRecord::Damaged(error.to_string()))
 }

@@ -217,10 +217,10 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
     let (id, token, _) = rig.fetch().unwrap();
     rig.set_room(Room::Low);
     assert_eq!(rig.step(id, "a", StepAction::Save(token, value(1))), Ok(SAVED));
-    let signal = || StepAction::Signal { value: value(1), even_if_dead: false };
+    let signal = || StepAction::Signal { value: value(1), is_from_children: false };
     assert_eq!(rig.step(id, "s", signal()), Ok(Reply::Done(1)));
     rig.set_room(Room::Exhausted);
-    let large = StepAction::Signal { value: value(5_000), even_if_dead: false };
+    let large = StepAction::Signal { value: value(5_000), is_from_children: false };
     assert_eq!(rig.step(id, "t", large), Err(ErrorCode::StoreFull));
     let before = rig.size();
     let mut save = |n: u8| rig.step(id, &n.to_string(), StepAction::Save(token, value(1_000_000)));
@@ -346,7 +346,7 @@ fn size_includes_steps_signals_and_results_and_counts_a_replaced_step_once() {
     assert_eq!(growth(&rig), 5);
     rig.step(lease.0, "a", StepAction::Save(lease.1, value(7_000))).unwrap();
     assert_eq!(growth(&rig), 2);
-    rig.step(lease.0, "s", StepAction::Signal { value: value(3_000), even_if_dead: false }).unwrap();
+    rig.step(lease.0, "s", StepAction::Signal { value: value(3_000), is_from_children: false }).unwrap();
     assert_eq!(growth(&rig), 3);
     rig.report(lease, Verdict::Done(Some(value(4_000))));
     assert_eq!(growth(&rig), 4);
@@ -449,7 +449,7 @@ fn job_with_steps_may_add_children_and_gets_a_small_signal_beyond_the_allowance(
     rig.set_room(Room::Exhausted);
     assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 1_000 }), Ok(Reply::Done(1)));
     rig.step(id, "s", wait(token, "s")).unwrap();
-    let signal = |bytes| StepAction::Signal { value: value(bytes), even_if_dead: false };
+    let signal = |bytes| StepAction::Signal { value: value(bytes), is_from_children: false };
     assert_eq!(rig.step(id, "s", signal(5_000)), Err(ErrorCode::StoreFull));
     assert_eq!(rig.step(id, "s", signal(10)), Ok(Reply::Done(1)));
     rig.fetch().unwrap();
@@ -462,7 +462,7 @@ fn small_signals_before_their_waits_are_accepted_beyond_the_allowance_up_to_a_li
     let mut rig = Rig::new();
     rig.enqueue(1);
     rig.set_room(Room::Exhausted);
-    let signal = || StepAction::Signal { value: value(4_000), even_if_dead: false };
+    let signal = || StepAction::Signal { value: value(4_000), is_from_children: false };
     let is_accepted = |n: &u32| rig.step(JobId([1; 16]), &n.to_string(), signal()).is_ok();
     assert_eq!((100..999).take_while(is_accepted).count(), 258);
 }

@@ -12,8 +12,10 @@ use crate::job::Membership;
 use crate::job::{JobSpec, Payload};
 use crate::limits;
 use crate::requests::{
-    ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted, ops,
+    ApiError, EdgeKind, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec,
+    WorkflowStarted, ops,
 };
+use crate::store::features::Feature;
 use crate::store::reads::Reads;
 use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
@@ -65,6 +67,9 @@ pub enum WorkflowCommand {
     Erase(WorkflowId),
     /// Deletes the results, errors and held jobs of these members.
     Forget(Vec<Membership>),
+    /// Cancels a workflow with its dead jobs, because its parent no longer needs the results. The parent
+    /// still gets its signal. The answer is 0 if the workflow had already ended for the parent.
+    Abandon(WorkflowId),
 }
 
 /// A workflow to start. See [`WorkflowCommand::Start`].
@@ -141,6 +146,13 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 workflow.extension.end_signal = Some(ParentSignal::Done);
                 Ok(done(1))
             }),
+            WorkflowCommand::Abandon(id) => self.change(id, |workflow| {
+                let is_awaited = workflow.is_awaited();
+                if is_awaited {
+                    workflow.end_for_good(now);
+                }
+                Ok(done(is_awaited.into()))
+            }),
             WorkflowCommand::Erase(id) => self.erase(id),
             WorkflowCommand::Forget(members) => self.forget(&members),
             WorkflowCommand::Delete(id) => self.change(id, |workflow| workflow.expire().map(|()| done(1))),
@@ -216,6 +228,9 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             }
         }
         digest.into_iter().for_each(|digest| self.store.put(keys::digest(id), digest.clone().into()));
+        if spec.parent.as_ref().is_some_and(|parent| parent.on == EdgeKind::FirstFailure) {
+            self.store.put(Feature::FirstFailure.marker().key().clone(), Bytes::new());
+        }
         self.store.put(keys::name(&name), keys::id_value(id));
         start.ancestor.into_iter().try_for_each(|ancestor| self.link(ancestor, id))?;
         self.bytes += spec.bytes();

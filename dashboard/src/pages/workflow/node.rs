@@ -107,7 +107,7 @@ impl NodeRow<'_> {
     pub(crate) fn after(&self) -> String {
         let edges = &self.node().after;
         let named = edges.iter().take(EDGES_SHOWN).map(|edge| match edge.on {
-            EdgeKind::Success => edge.node.clone(),
+            EdgeKind::Success | EdgeKind::FirstFailure => edge.node.clone(),
             EdgeKind::End => self.lang.fill("workflows.end_of", &[("name", &edge.node)]),
             EdgeKind::Death => self.lang.fill("workflows.death_of", &[("name", &edge.node)]),
         });

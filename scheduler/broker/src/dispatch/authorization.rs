@@ -315,6 +315,7 @@ fn describe_settings(change: &SettingsChange) -> String {
         change.max_bytes.map(|max| length("max_bytes", max)),
         change.group_by.as_ref().map(grouping),
         events,
+        change.on_failure.as_ref().map(|hooks| format!("on_failure {}", serde_json::json!(hooks))),
         change.retention.map(|_| change.retention_change().to_string()),
         change.as_declaration.then(|| "as a declaration".to_owned()),
     ];

@@ -113,6 +113,7 @@ impl DispatcherParts {
             AwaitAny(call) => self.registry.await_any(*call).await,
             ReportLateCall { lease, name } => self.registry.report_late_call(&lease, name).await,
             WakeOnCancel { lease } => self.wake_on_cancel(&lease).await,
+            CancelChildren { lease, step } => self.workflows().cancel_children(&lease, &step).await,
             ExplainDelay { lease, reason } => {
                 self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
                 Ok(Accepted {})

@@ -40,8 +40,9 @@ impl DispatcherParts {
     pub(super) async fn get_job(&self, wanted: Wanted<'_>) -> Result<Box<JobView>, ApiError> {
         let (queue, mut view) = self.registry.find_job(wanted, Purpose::Read).await?;
         self.name_workers(std::slice::from_mut(&mut *view)).await;
-        if let Some(why) = self.why_suspended(wanted.grant, &view).await {
-            view.reason = why;
+        let waits = self.waiting_for(wanted.grant, &view).await;
+        if !waits.is_empty() {
+            view.set_waiting_for(&waits);
         } else if let Some(why) = self.why_waiting(&queue, &view).await {
             view.reason = why;
         }

@@ -4,6 +4,7 @@ mod reasons;
 mod resets;
 
 use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::id::JobId;
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::ops::{
@@ -11,14 +12,19 @@ use windlass_core::requests::ops::{
 };
 use windlass_core::requests::{ApiError, ErrorCode, JobView, SignalSent, StepPage, StepView};
 use windlass_core::shown::shown;
-use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
+use windlass_core::step::{
+    Receipt, SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal,
+};
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::end_signal_name;
 
 use super::DispatcherParts;
+use super::updates::no_holder;
 use super::workflows::page_size;
 use crate::access::rights::check_queues;
-use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable, valid_step};
+use crate::queue::{
+    Op, Purpose, QueueHandle, Wanted, next_request, stale_lease, step_command, unreadable, valid_step,
+};
 use crate::store::writer::StoreWriter;
 
 impl DispatcherParts {
@@ -90,7 +96,7 @@ impl DispatcherParts {
     pub(super) async fn send_signal(&self, grant: &Grant, call: SendSignal) -> Result<SignalSent, ApiError> {
         let SendSignal { name, value, key, turn, mode, .. } = call.clone();
         let action = match mode {
-            SignalMode::Single => StepAction::Signal { value, even_if_dead: false },
+            SignalMode::Single => StepAction::Signal { value, is_from_children: false },
             SignalMode::Append => StepAction::Append(value),
             SignalMode::Replace => StepAction::Replace(value),
         };
@@ -101,6 +107,15 @@ impl DispatcherParts {
                 self.signal_job(Wanted { id: *id, queue: queue.as_ref(), grant }, &call, step).await
             }
             Recipient::Node(node) => self.signal_node(grant, node, &call, step).await,
+            Recipient::Unique(name, key) => {
+                let not_held = || no_holder(name);
+                let queue = self.registry.find(name).ok_or_else(not_held)?;
+                let holder = queue.ask_job(Command::FindByKey { reply: next_request(), key: *key }).await?;
+                // Without a holder, the signal goes to an id that no job has, so only its receipt is found.
+                let id = holder.map_or_else(|| JobId::derived(key.0), |job| job.id);
+                let sent = self.signal_job(Wanted { id, queue: Some(name), grant }, &call, step).await;
+                sent.map_err(|error| if error.code == ErrorCode::NotFound { not_held() } else { error })
+            }
         }
     }
 
@@ -108,22 +123,31 @@ impl DispatcherParts {
     pub(super) async fn signal_job(
         &self,
         wanted: Wanted<'_>,
-        SendSignal { name, mode, value, .. }: &SendSignal,
-        step: Box<StepCommand>,
+        signal: &SendSignal,
+        mut step: Box<StepCommand>,
     ) -> Result<SignalSent, ApiError> {
-        let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
-        if *mode == SignalMode::Single && self.workflows().children_of(&job, name).await.is_some() {
-            let text =
-                format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
+        let (SendSignal { name, mode, value, .. }, id) = (signal, wanted.id);
+        step.set_receipt(Receipt::of(signal, id));
+        let (queue, job) = match self.registry.find_job(wanted, Purpose::Change).await {
+            Ok((queue, job)) => (queue, Some(job)),
+            // The receipt of a signal can outlive its job.
+            Err(error) if error.code == ErrorCode::NotFound && wanted.queue.is_some() => {
+                (self.registry.queue_of_job(wanted).await?, None)
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(job) = job.as_ref().filter(|_| *mode == SignalMode::Single)
+            && self.workflows().children_of(job, name).await.is_some()
+        {
+            let text = format!("job {id} gets {name:?} from the jobs that it has started, not from a signal");
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
         let mut stored = SERIES_ADVANCED;
         while stored == SERIES_ADVANCED {
-            stored = queue
-                .request(|reply| Command::Step { reply, id: job.id, known: None, step: step.clone() })
-                .await?;
+            stored =
+                queue.request(|reply| Command::Step { reply, id, known: None, step: step.clone() }).await?;
         }
-        if *mode == SignalMode::Replace {
+        if let Some(job) = job.filter(|_| *mode == SignalMode::Replace) {
             change_waits(&self.writer, &queue, &job, name, StepAction::Replace(first_signal(name, value)))
                 .await?;
         }

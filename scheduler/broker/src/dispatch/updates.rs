@@ -66,13 +66,12 @@ impl DispatcherParts {
             job.unique().ok_or_else(|| invalid("give the option unique, which says how to find the job"))?;
         let key = unique.key_of(&job.kind, &job.payload);
         let found = self.queue(name)?.ask_job(Command::FindByKey { reply: next_request(), key }).await?;
-        let Some(found) = found else {
-            return Err(ApiError::new(
-                ErrorCode::NotFound,
-                format!("no job of queue {name} holds this unique key"),
-            ));
-        };
+        let found = found.ok_or_else(|| no_holder(name))?;
         // Read the job again, to add the reason why it waits and the names of its workers.
         Ok(*self.get_job(Wanted { id: found.id, queue: Some(name), grant }).await?)
     }
+}
+
+pub(super) fn no_holder(queue: &QueueName) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("no job of queue {queue} holds this unique key"))
 }

@@ -220,7 +220,7 @@ impl Workflows {
             return Ok(());
         };
         let done = WorkflowCommand::after_signal(id, &parent.step);
-        let step = step_command(parent.step, StepAction::Signal { value, even_if_dead: true })?;
+        let step = step_command(parent.step, StepAction::Signal { value, is_from_children: true })?;
         if let Some(queue) = self.registry().find(&parent.queue) {
             let signal =
                 || Command::Step { reply: next_request(), id: parent.job, known: None, step: step.clone() };

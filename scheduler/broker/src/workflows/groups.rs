@@ -1,5 +1,7 @@
-//! Refuses the jobs of a workflow that would wait for ever in an ordered group, behind a job that waits for
-//! them.
+//! Gives children the group of their parent. Refuses the jobs of a workflow that would wait for ever in an
+//! ordered group, behind a job that waits for them.
+
+use std::collections::BTreeMap;
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
@@ -30,6 +32,32 @@ async fn limits_of(queue: &QueueHandle, group: &str) -> Result<GroupLimits, ApiE
 }
 
 impl Workflows {
+    /// Gives `group` to the children that have no group, so that they share its limits. In a queue that orders
+    /// the group they could wait for their parent, and a queue with `group_by` chooses its groups itself.
+    pub(super) async fn pass_on_group(
+        &self,
+        group: Option<&str>,
+        children: Vec<(&QueueName, &mut JobSpec)>,
+    ) -> Result<(), ApiError> {
+        let Some(group) = group else { return Ok(()) };
+        let mut inherits = BTreeMap::new();
+        for (name, child) in children.into_iter().filter(|(_, child)| child.meta().group.is_none()) {
+            if !inherits.contains_key(name) {
+                let has_own_rule = match self.registry().find(name) {
+                    Some(queue) => {
+                        group_by(&queue).await?.is_some() || limits_of(&queue, group).await?.in_order
+                    }
+                    None => false,
+                };
+                inherits.insert(name, !has_own_rule);
+            }
+            if inherits[name] {
+                child.options_mut().set_group(Some(group.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn check_groups(&self, spec: &WorkflowSpec) -> Result<(), ApiError> {
         if let Some(parent) = &spec.parent {
             let jobs: Vec<_> = spec.nodes.iter().filter_map(job_of).collect();

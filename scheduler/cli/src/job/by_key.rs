@@ -1,8 +1,8 @@
-//! Defines the flags that select a job by its unique key instead of its id.
+//! Defines the flags that select a job by its unique key or idempotency key instead of its id.
 
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::JobSpec;
-use windlass_protocol::requests::ops;
+use windlass_protocol::requests::ops::{self, Recipient};
 use windlass_protocol::unique::{Unique, UniqueScope};
 
 use super::unique_flags::word;
@@ -10,9 +10,9 @@ use crate::connect::Server;
 use crate::error::CliError;
 use crate::value;
 
-/// The flags that describe a unique key. The command must have a positional argument with the id `id`.
+/// The flags that describe such a key. The command must have a positional argument with the id `id`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("job").args(["id", "unique", "unique_by"]).required(true))]
+#[command(group = clap::ArgGroup::new("job").args(["id", "unique", "unique_by", "by_idempotency_key"]).required(true))]
 pub(super) struct KeyFlags {
     /// Select the job that holds this unique key; without =KEY, the key is the whole payload of --key-from
     #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true)]
@@ -29,6 +29,9 @@ pub(super) struct KeyFlags {
     /// The kind of the job with the unique key; not needed with --unique-per queue
     #[arg(long, value_parser = value::name, conflicts_with = "id")]
     kind: Option<String>,
+    /// Select the job that was enqueued alone with this idempotency key, in --queue [default: default]
+    #[arg(long, value_name = "KEY", value_parser = value::name, conflicts_with_all = ["key_from", "unique_per"])]
+    by_idempotency_key: Option<String>,
 }
 
 /// Parses the id of a job. In `--unique KEY` the key is read as the id, so the error mentions that mistake.
@@ -45,13 +48,32 @@ impl KeyFlags {
         id: Option<JobId>,
         queue: Option<QueueName>,
     ) -> Result<(JobId, Option<QueueName>), CliError> {
-        if let Some(id) = id {
-            return Ok((id, queue));
+        if let Some(known) = self.known(id, queue.clone()) {
+            return Ok(known);
         }
         let job = server
             .call(ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(self.job()?) })
             .await?;
         Ok((job.id, Some(job.queue)))
+    }
+
+    /// Like [`select`](KeyFlags::select), but leaves it to the server to find the holder of a unique key.
+    pub(super) fn recipient(
+        &self,
+        id: Option<JobId>,
+        queue: Option<QueueName>,
+    ) -> Result<Recipient, CliError> {
+        Ok(match self.known(id, queue.clone()) {
+            Some((id, queue)) => Recipient::Job(id, queue),
+            None => Recipient::holder_of(queue.unwrap_or_default(), self.job()?, value::now())?,
+        })
+    }
+
+    /// Returns the id and queue of the selected job, unless it is selected by a unique key.
+    fn known(&self, id: Option<JobId>, queue: Option<QueueName>) -> Option<(JobId, Option<QueueName>)> {
+        let Some(key) = &self.by_idempotency_key else { return Some((id?, queue)) };
+        let queue = queue.unwrap_or_default();
+        Some((JobId::of_key(&queue, 0, key), Some(queue)))
     }
 
     /// Returns a job that has the described unique key.

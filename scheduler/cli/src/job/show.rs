@@ -116,9 +116,16 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     let needs = job.needs().collect::<Vec<_>>().join(", ");
     lines.extend((!needs.is_empty()).then(|| ("needs", cell(&needs))));
     lines.extend(job.meta.unique.as_ref().map(|unique| ("unique", cell(&unique.to_json()))));
-    // Skip the encoded AMQP properties and the headers of workflows, because other lines show them readably.
-    let shown_above =
-        [header::AMQP_PROPERTIES, header::WORKFLOW, header::STEPS, header::OUTPUT, header::PROGRESS];
+    lines.extend(job.waiting_for().iter().map(|wait| {
+        let ((purpose, name), until) =
+            (wait.type_and_name(), wait.until().map(|it| format!(", until {}", at(it))));
+        ("waits for", format!("{purpose} {}{}", cell(name), until.unwrap_or_default()))
+    }));
+    lines.extend(job.hook().map(|id| ("hook", id.to_string())));
+    let ended =
+        job.ended().map(|it| format!("{}, which is {}: {}", it.id, it.state, cell(headline(&it.reason))));
+    lines.extend(ended.map(|ended| ("hook of", ended)));
+    let shown_above = [&header::SHOWN_ELSEWHERE[..], &[header::WORKFLOW, header::STEPS]].concat();
     let headers = job.readable_headers();
     let headers = headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
     lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));

@@ -38,11 +38,13 @@ pub struct StepsArgs {
 Examples:
   windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 confirmed
   windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 approved \\
-      --payload '{\"by\":\"ada\"}'")]
+      --payload '{\"by\":\"ada\"}'
+  windlass job signal --kind order --unique=order-17 paid --payload 1250")]
+#[command(allow_missing_positional = true)]
 pub struct SignalArgs {
     /// Id of the job
     #[arg(value_parser = by_key::job_id)]
-    id: JobId,
+    id: Option<JobId>,
     /// Name of the signal, as in the handler's wait
     #[arg(value_parser = value::name)]
     name: String,
@@ -58,9 +60,14 @@ pub struct SignalArgs {
     /// Refuse the signal unless the job is in this turn of its loop
     #[arg(long, value_name = "LOOP:NUMBER", conflicts_with_all = ["replace", "series"], value_parser = value::name)]
     turn: Option<String>,
-    /// The job's queue; only needed if several queues have a job with this id
+    /// Make a later signal with this name and idempotency key a duplicate, also after the job has ended
+    #[arg(long, value_name = "KEY", conflicts_with = "replace", value_parser = value::name)]
+    idempotency_key: Option<String>,
+    /// The job's queue; needed with a key, or if several queues have a job with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
+    #[command(flatten)]
+    by_key: by_key::KeyFlags,
 }
 
 /// Arguments of `windlass job reset`.
@@ -116,8 +123,12 @@ pub(super) async fn list(
 
 /// Runs `windlass job signal`.
 pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
-    let SignalArgs { id, name, payload, replace, series, turn, queue } = args;
-    let value = value::json_payload(&payload)?;
+    let SignalArgs { id, name, payload, replace, series, turn, idempotency_key, queue, by_key } = args;
+    let (value, to) = (value::json_payload(&payload)?, by_key.recipient(id, queue)?);
+    let (id, about) = match &to {
+        Recipient::Job(id, _) => (id.to_string(), format!("job {id}")),
+        _ => ("the job".to_owned(), "the job with this unique key".to_owned()),
+    };
     let print = |sent: SignalSent| match sent.duplicate {
         true => out.line(format!(
             "{id} already has the signal {}; its first value stays unless you pass --replace",
@@ -125,13 +136,13 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
         )),
         false => out.line(format!("{id} signalled")),
     };
-    let server = Server::connect(client).await?.about(format!("job {id}"));
+    let server = Server::connect(client).await?.about(about);
     let mode = match (series, replace) {
         (true, _) => SignalMode::Append,
         (_, true) => SignalMode::Replace,
         _ => SignalMode::Single,
     };
-    let (to, key) = (Recipient::Job(id, queue), Some(new_id().to_string()));
+    let key = idempotency_key.or_else(|| Some(format!("{}{}", ops::GENERATED_KEY_PREFIX, new_id())));
     server.show(SendSignal { to, name: name.clone(), mode, value, key, turn }, out, print).await
 }
 

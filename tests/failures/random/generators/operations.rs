@@ -128,6 +128,11 @@ pub(super) fn limits(tester: &mut RandomTester) -> Result<()> {
             kind: name.unwrap_or(dice.pick(&KINDS).to_owned()),
             limits,
         }),
+        // No job has this kind, because the ledger knows no jobs that the server has enqueued itself.
+        2 if dice.chance(0.4) => {
+            let change = SettingsChange::hooks([("unused".to_owned(), name)]);
+            Request::from(ops::ChangeQueueSettings { queue, change })
+        }
         2 => {
             let path = name.or(dice.maybe(0.7, &["customer", "mark", "pad"]).map(str::to_owned));
             Request::from(ops::ChangeQueueSettings { queue, change: SettingsChange::grouping_by(path) })

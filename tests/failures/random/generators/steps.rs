@@ -192,6 +192,10 @@ fn end_turn(tester: &mut RandomTester, run: &Run) -> Result<()> {
 }
 
 fn wake_on_cancel(tester: &mut RandomTester, run: &Run) -> Result<()> {
+    let step = name(tester, &["all"]);
+    let call = Call::new("POST /api/v1/jobs/{id}/children/{name}/cancel", &[&run.id, &step]);
+    let request = ops::CancelChildren { lease: run.lease.clone(), step };
+    send_or(tester, &request, [call.json(&json!({"lease": run.text}))])?;
     let call =
         Call::new("POST /api/v1/jobs/{id}/wake-on-cancel", &[&run.id]).json(&json!({"lease": run.text}));
     send_or(tester, &ops::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)

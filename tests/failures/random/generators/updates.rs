@@ -90,6 +90,11 @@ pub(super) fn find(tester: &mut RandomTester) -> Result<()> {
     };
     let (kind, key) = (tester.dice.pick(&KINDS), tester.dice.pick(&["k0", "k1", "r0"]));
     let request = ops::FindJob { queue: tester.queue_with(JobState::Ready)?, job: keyed(kind, key) };
+    let signal = json!({"queue": request.queue, "kind": kind, "unique": {"key": key}, "name": "go"});
+    http::send(
+        tester,
+        &Call::new("POST /api/v1/jobs/signal", &[]).json(&signal).header("Idempotency-Key", key),
+    )?;
     if let Some(found) = look(tester, request)? {
         let has_key = found.unique().is_some_and(|unique| unique.key.as_deref() == Some(key));
         ensure!(has_key && found.kind == kind, "the key {key} of {kind} finds {found:?}");

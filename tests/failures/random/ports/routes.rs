@@ -322,6 +322,9 @@ fn settings_button(queue: &QueueName, change: &SettingsChange) -> Option<(&'stat
         let fields = json!({"queue": queue, "max_length": typed(jobs), "max_bytes": typed(bytes)});
         return Some(("length:set", fields));
     }
+    if let Some((kind, None)) = change.on_failure.iter().flatten().flatten().next() {
+        return Some(("hook:remove", json!({"queue": queue, "kind": kind})));
+    }
     if let Some(path) = &change.group_by {
         return Some(("groups:by", json!({"queue": queue, "path": path})));
     }

@@ -40,6 +40,8 @@ fn can_play(scenario: &Scenario) -> bool {
     }
     !is_suspended
         && scenario.job["expires_in"].is_null()
+        && scenario.job["unique"].is_null()
+        && scenario.on_failure.is_empty()
         && !UNSUPPORTED.iter().any(|operation| scenario.uses(operation))
 }
 

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, select_all, try_join_all};
 use serde_json::Value;
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
 use windlass_worker::{
-    BoxError, Budget, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder,
+    BoxError, Budget, Error, Job, JobCtx, JobId, RunAllOptions, State, StepRetries, Verdict, WorkerBuilder,
 };
 
 use super::scenarios::{Instruction, Scenario, duration, text_of};
@@ -31,12 +31,14 @@ pub(super) struct Record {
 #[derive(Clone)]
 pub(super) struct Program {
     handler: Arc<[Instruction]>,
+    on_failure: Arc<[Instruction]>,
     record: Arc<Mutex<Record>>,
 }
 
 impl Program {
     pub(super) fn of(scenario: &Scenario) -> Program {
-        Program { handler: scenario.handler.clone().into(), record: Arc::default() }
+        let (handler, on_failure) = (scenario.handler.clone().into(), scenario.on_failure.clone().into());
+        Program { handler, on_failure, record: Arc::default() }
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
@@ -44,7 +46,7 @@ impl Program {
     }
 
     pub(super) fn add_to(&self, worker: WorkerBuilder) -> WorkerBuilder {
-        worker.state(self.clone()).handle("main", run).handle("child", run)
+        worker.state(self.clone()).handle("main", run).handle("main.failed", run).handle("child", run)
     }
 }
 
@@ -54,6 +56,9 @@ async fn run(code: Option<String>, State(program): State<Program>, job: JobCtx) 
     // A request for the time inside a race would let the other branch win meanwhile.
     let now = job.now().await?;
     let scope = Scope { program, job, now, turns: Vec::new(), error: Arc::default() };
+    if scope.job.ended().is_some() {
+        return scope.sequence(&scope.program.on_failure).await;
+    }
     let Some(code) = code else { return scope.sequence(&scope.program.handler).await };
     scope.program.record().child = Some(scope.job.id());
     let instruction: Instruction = serde_json::from_str(&code)?;
@@ -152,7 +157,10 @@ impl Scope {
             "error" => Ok(match &*self.caught() {
                 Some(Error::StepFailed { name, error }) => format!("{name}: {error}").into(),
                 Some(Error::ValueNotSaved { name, .. }) => format!("{name}: unsaved").into(),
-                _ => Value::Null,
+                Some(error) => error.child_failed().map_or(Value::Null, |failed| {
+                    format!("{}{}", failed.cause.name(), failed.job_id.map_or("", |_| " child")).into()
+                }),
+                None => Value::Null,
             }),
             "rethrow" => Err(self.caught().take().expect("it is inside `catch`").into()),
             // The other libraries put the name of the error's class before its text.
@@ -165,6 +173,8 @@ impl Scope {
             "hang" => std::future::pending().await,
             "turn" => Ok(job.turn().into()),
             "step_key" => Ok(job.step_key().map(|key| key.replace(&job.id().to_string(), "ID")).into()),
+            "group" => Ok(job.group().into()),
+            "ended" => Ok(job.ended().map(|ended| ended.state.name()).into()),
             "attempt" => Ok(job.attempt().into()),
             "throttles" => Ok(job.throttles().into()),
             "is_last_attempt" => Ok(job.is_last_attempt().into()),
@@ -249,22 +259,25 @@ impl Scope {
                 let first = job.wait_for_first::<Value>(name, &signals, timeout()).await?;
                 Ok(or_timeout(first.map(|first| format!("{}={}", first.name, text_of(&first.value)).into())))
             }
-            "run_all" => {
-                let mut children = Vec::new();
-                for code in &it.body {
-                    let child = Job::new("child", &code.source)?.queue(job.queue().as_str());
-                    children.push(
-                        options["idempotency_key"].as_str().into_iter().fold(child, Job::idempotency_key),
-                    );
-                }
-                if options["on"] == "end" {
-                    job.run_all_to_end::<Value, _>(name, children).await.map(Value::from)
-                } else {
-                    job.run_all::<Value, _>(name, children).await.map(Value::from)
-                }
-            }
+            "run_all" => self.run_all(it).await,
             other => panic!("unknown instruction {other}"),
         }
+    }
+
+    async fn run_all(&self, it: &Instruction) -> Result<Value, Error> {
+        let (job, options, mut children) = (&self.job, &it.options, Vec::new());
+        for code in &it.body {
+            let child = Job::new("child", &code.source)?.queue(job.queue().as_str());
+            let child = options["group"].as_str().into_iter().fold(child, Job::group);
+            children.push(options["idempotency_key"].as_str().into_iter().fold(child, Job::idempotency_key));
+        }
+        let mode = match options["on"].as_str() {
+            Some("end") => RunAllOptions::default().to_end(),
+            Some("first_failure") => RunAllOptions::default().first_failure(),
+            _ => RunAllOptions::default(),
+        };
+        let mode = mode.timeout(options["timeout"].as_str().map_or(Duration::MAX, duration));
+        job.run_all_with::<Value, _>(it.name(), children, mode).await.map(Value::from)
     }
 
     async fn step(&self, it: &Instruction) -> Result<Value, Error> {

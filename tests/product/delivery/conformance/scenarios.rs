@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use windlass_worker::{Client, Error, Job, JobHandle, SignalOptions, StepKind};
+use windlass_worker::{Client, Error, Job, JobHandle, KeyHandle, SignalOptions, StepKind};
 
 /// The number of pairs of a scenario and a library or fake in `differences.json`. Never raise it.
 const DIFFERENCES_MAX: usize = 11;
@@ -93,16 +93,27 @@ impl Instruction {
         self.check_option("answer", answer)
     }
 
+    fn signal_options(&self) -> SignalOptions {
+        let (key, turn) = (self.options["key"].as_str(), self.options["turn"].as_str());
+        let options = key.into_iter().fold(SignalOptions::default(), SignalOptions::idempotency_key);
+        turn.into_iter().fold(options, SignalOptions::turn)
+    }
+
+    pub(super) async fn send_by_key(&self, job: KeyHandle<'_>) -> Result<()> {
+        let (name, value) = (self.name(), &self.arguments[1]);
+        let sent = match self.operation.as_str() {
+            "signal" => job.signal_with(name, value, self.signal_options()).await,
+            _ => job.send_with_key(name, value, text_of(&self.options["key"])).await,
+        };
+        self.check_answer(sent.map(|sent| sent.duplicate))
+    }
+
     /// Applies an incident that is a call of the job's handle.
     pub(super) async fn send_to(&self, job: JobHandle<'_>) -> Result<()> {
         let is_duplicate = match self.operation.as_str() {
             "signal" => {
-                let options = self.options["key"]
-                    .as_str()
-                    .into_iter()
-                    .fold(SignalOptions::default(), SignalOptions::idempotency_key);
-                let options = self.options["turn"].as_str().into_iter().fold(options, SignalOptions::turn);
-                job.signal_with(self.name(), &self.arguments[1], options).await.map(|sent| sent.duplicate)
+                let sent = job.signal_with(self.name(), &self.arguments[1], self.signal_options()).await;
+                sent.map(|sent| sent.duplicate)
             }
             "send" => match self.options["key"].as_str() {
                 Some(key) => {
@@ -117,6 +128,15 @@ impl Instruction {
             "retry" => job.retry().await.map(|_| false),
             other => anyhow::bail!("unknown incident {other}"),
         };
+        self.check_answer(is_duplicate)
+    }
+
+    fn check_answer(&self, is_duplicate: Result<bool, Error>) -> Result<()> {
+        if self.options["reason"].is_string() {
+            let reason =
+                if let Err(Error::Server(error)) = &is_duplicate { error.meaning().reason } else { "" };
+            return self.check_option("reason", reason);
+        }
         let answer = match is_duplicate {
             Err(Error::Server(error)) => format!("{:?}: {error}", error.code).to_lowercase(),
             other => if other? { "duplicate" } else { "accepted" }.to_owned(),
@@ -143,6 +163,8 @@ struct Mismatch(String);
 pub(super) struct Scenario {
     pub(super) handler: Vec<Instruction>,
     pub(super) script: Vec<Instruction>,
+    #[serde(default)]
+    pub(super) on_failure: Vec<Instruction>,
     #[serde(default)]
     pub(super) job: Value,
     /// The title, without and with the case.
@@ -197,6 +219,9 @@ impl Scenario {
         if let Some(redeliver) = self.job["redeliver"].as_bool() {
             job = job.redeliver(redeliver);
         }
+        job = self.job["group"].as_str().into_iter().fold(job, Job::group);
+        job =
+            self.job["unique"].as_str().map(windlass_worker::Unique::key).into_iter().fold(job, Job::unique);
         job
     }
 

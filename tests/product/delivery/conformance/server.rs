@@ -14,7 +14,7 @@ use windlass_tests::api::{Api, TIMEOUT};
 use windlass_tests::process::Server;
 use windlass_tests::wait::until;
 use windlass_worker::{
-    Client, JobId, JobQuery, JobState, QueueLimits, QueueName, RunningWorker, Worker, ops,
+    Client, JobId, JobQuery, JobState, QueueLimits, QueueName, RunningWorker, WaitingFor, Worker, ops,
 };
 
 use super::handler::Program;
@@ -62,6 +62,7 @@ struct Script<'a> {
     program: Program,
     queue: QueueName,
     id: JobId,
+    job: windlass_worker::Job,
     is_proxied: bool,
     proxy: Option<Proxy>,
     worker: Option<RunningWorker>,
@@ -102,6 +103,9 @@ impl Script<'_> {
                 self.program.record().is_holding = false;
                 tokio::time::timeout(TIMEOUT, proxy.refused.notified()).await?;
                 proxy.is_up.send_replace(true);
+            }
+            _ if incident.options["by_key"] == true => {
+                incident.send_by_key(self.client.holder_of(self.job.clone())?).await?;
             }
             _ => incident.send_to(self.client.job(id).in_queue(self.queue.as_str())).await?,
         }
@@ -167,6 +171,10 @@ impl Script<'_> {
         run.check_error(&job.reason)?;
         run.check_output(&handle).await?;
         run.check_option("progress", job.last_progress().map(|it| it.percent))?;
+        let waits = job.waiting_for();
+        let waits =
+            waits.iter().map(WaitingFor::type_and_name).map(|(purpose, name)| format!("{purpose} {name}"));
+        run.check_option("waiting_for", Vec::from_iter(std::collections::BTreeSet::from_iter(waits)))?;
         run.check_option("attempt", job.attempt)?;
         run.check_option("dead_jobs", self.count(&[JobState::Dead]).await)?;
         if job.state == JobState::Succeeded {
@@ -182,9 +190,15 @@ impl Script<'_> {
 
 async fn play(server: &Server, scenario: &Scenario, queue: QueueName) -> Result<()> {
     let client = Client::connect(server.native.to_string()).await?;
-    let id = client.enqueue(scenario.job().queue(queue.as_str())).await?.id;
+    if !scenario.on_failure.is_empty() {
+        let on_failure = [("main".to_owned(), "main.failed".to_owned())].into();
+        client.call(ops::DeclareQueue { on_failure, ..ops::DeclareQueue::new(queue.clone()) }).await?;
+    }
+    let job = scenario.job().queue(queue.as_str());
+    let id = client.enqueue(job.clone()).await?.id;
     let (program, is_proxied) = (Program::of(scenario), scenario.uses("hold"));
-    let mut script = Script { server, client, program, queue, id, is_proxied, proxy: None, worker: None };
+    let mut script =
+        Script { server, client, program, queue, id, job, is_proxied, proxy: None, worker: None };
     for incident in &scenario.script {
         script.apply(incident).await?;
     }

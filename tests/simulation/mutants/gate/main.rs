@@ -36,7 +36,7 @@ use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
 use windlass_mutants::ownership::placement;
 use windlass_mutants::{
-    Options, Planted, backup, budgets, ownership, routing, run, streams, workers, workflows,
+    Options, Planted, backup, budgets, endings, ownership, routing, run, streams, workers, workflows,
 };
 
 /// The default maximum number of simulator seeds per mutant.
@@ -184,6 +184,7 @@ enum Simulator {
     Ownership(ownership::Options),
     Backup,
     Budgets,
+    Endings,
     Placement,
     Routing,
     Streams,
@@ -201,6 +202,7 @@ impl Simulator {
             }
             Simulator::Backup => backup::run(seed).err().map(|violation| violation.invariant),
             Simulator::Budgets => budgets::run(seed).err().map(|violation| violation.invariant),
+            Simulator::Endings => endings::run(seed).err().map(|violation| violation.invariant),
             Simulator::Placement => placement::run(seed).err().map(|wrong| wrong.0),
             Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
             Simulator::Streams => streams::run(seed).err().map(|violation| violation.invariant),
@@ -249,6 +251,8 @@ fn mutants() -> Vec<Mutant> {
             Simulator::Workers
         } else if plant.name.starts_with("budget-") {
             Simulator::Budgets
+        } else if plant.name.starts_with("ending-") {
+            Simulator::Endings
         } else if plant.name.starts_with("stream-") {
             Simulator::Streams
         } else if plant.name.starts_with("backup-") {
@@ -413,6 +417,7 @@ fn every_injected_bug_is_caught() {
             .chain(&placement::INVARIANTS)
             .chain(&workers::INVARIANTS)
             .chain(&budgets::INVARIANTS)
+            .chain(&endings::INVARIANTS)
             .chain(&workflows::INVARIANTS)
             .chain(&streams::INVARIANTS)
             .chain(&backup::INVARIANTS)
@@ -446,6 +451,8 @@ fn all_checks_pass_without_an_injected_bug() {
         assert!(violation.is_none(), "seed {seed} of backup: {violation:?}");
         let violation = budgets::run(seed).err();
         assert!(violation.is_none(), "seed {seed} of budgets: {violation:?}");
+        let violation = endings::run(seed).err();
+        assert!(violation.is_none(), "seed {seed} of endings: {violation:?}");
         let violation = workers::run(seed, false).err();
         assert!(violation.is_none(), "seed {seed} of workers: {violation:?}");
     }

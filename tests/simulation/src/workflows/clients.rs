@@ -157,7 +157,7 @@ impl World {
         value: Payload,
         child: Option<WorkflowId>,
     ) {
-        let action = StepAction::Signal { value: value.clone(), even_if_dead: child.is_some() };
+        let action = StepAction::Signal { value: value.clone(), is_from_children: child.is_some() };
         let step = Box::new(StepCommand::new(name.clone(), action).expect("the signal is valid"));
         let then = Then::Signal { job: id, name, value, child };
         self.ask(q, then, |reply| Command::Step { reply, id, known: None, step });

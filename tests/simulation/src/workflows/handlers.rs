@@ -405,7 +405,11 @@ fn start_children(run: &Run) -> WorkflowCommand {
         lease: LeaseRef { queue: queue_name(run.queue), id, token: run.token },
         step: run.actions[0].clone(),
         node: name.clone(),
-        on: if result_of(id) & 4 == 0 { EdgeKind::Success } else { EdgeKind::End },
+        on: match result_of(id) & 20 {
+            0 => EdgeKind::Success,
+            16 => EdgeKind::FirstFailure,
+            _ => EdgeKind::End,
+        },
     };
     let nodes = vec![NodeSpec { name, work: NodeWork::Batch { results: true }, after: Vec::new() }];
     let retention_ms = (result_of(id) & 8 == 0).then_some(1_000);

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::{JobState, Membership};
-use windlass_core::requests::{ApiError, ErrorCode, NodeWork, Response, WorkflowSpec, WorkflowStarted};
+use windlass_core::requests::{
+    ApiError, EdgeKind, ErrorCode, NodeWork, Response, WorkflowSpec, WorkflowStarted,
+};
 use windlass_core::workflow::{NodeJob, WorkflowCommand, read};
 
 use super::{CONSERVATION, COUNTS, Checked, STARTED_ONCE, Situations, ensure, fault};
@@ -66,6 +68,9 @@ pub(super) struct Flow {
     pub(super) nodes: Vec<NodeEntry>,
     /// Whether a request to cancel it was accepted.
     pub(super) is_cancelled: bool,
+    /// Whether a job has failed, and its parent waits for that. It cancels the workflow unless the parent has
+    /// ended first.
+    pub(super) has_first_failure: bool,
     /// Whether its parent ended between the check of its lease and the start, so that no round cancels it.
     /// The real server then cancels it after the start, which is not simulated.
     pub(super) is_orphan: bool,
@@ -114,6 +119,7 @@ impl Ledger {
         parent.of.and_then(|of| self.flows.get(&of.workflow)).is_some_and(|flow| {
             let may_have_failed = flow.has_failure_node() && parent.has_died;
             may_have_failed
+                || flow.has_first_failure
                 || flow.is_cancelled
                 || self.has_lost_parent(&flow.spec)
                 || self.ends_with_parent(&flow.spec)
@@ -158,6 +164,11 @@ impl Ledger {
             _ => Status::Live,
         };
         job.has_died |= job.status == Status::Dead;
+        let has_failed = matches!(job.status, Status::Dead | Status::Cancelled);
+        if let Some(flow) = job.of.filter(|_| has_failed).and_then(|of| self.flows.get_mut(&of.workflow)) {
+            flow.has_first_failure =
+                flow.spec.parent.as_ref().is_some_and(|it| it.on == EdgeKind::FirstFailure);
+        }
         if was_dead && job.status == Status::Live {
             job.was_retried = true;
             self.note("retried job");
@@ -203,6 +214,7 @@ impl Ledger {
                 let has_ended = !node.is_open && node.jobs.iter().all(|job| self.jobs[job].has_ended());
                 let is_over = has_ended
                     || flow.is_cancelled
+                    || flow.has_first_failure
                     || flow.has_failure_node()
                     || self.has_lost_parent(&flow.spec);
                 ensure(is_over && key.as_ref().is_none_or(|key| !node.keys.contains(key)), COUNTS, || {
@@ -237,7 +249,13 @@ impl Ledger {
             NodeEntry { is_batch, is_open: is_batch, ..NodeEntry::default() }
         });
         let is_orphan = self.has_lost_parent(spec);
-        let flow = Flow { spec: spec.clone(), nodes: nodes.collect(), is_cancelled: false, is_orphan };
+        let flow = Flow {
+            spec: spec.clone(),
+            nodes: nodes.collect(),
+            is_cancelled: false,
+            has_first_failure: false,
+            is_orphan,
+        };
         self.flows.insert(started.id, flow);
         Ok(())
     }

@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
     /// Whether an edge from this node says "go" now.
     fn allows(self, on: EdgeKind) -> bool {
         match on {
-            Success => self.state() == State::Succeeded,
+            Success | EdgeKind::FirstFailure => self.state() == State::Succeeded,
             End => !matches!(self.state(), State::Held | State::Running),
             Death => self.count(Status::Dead) > 0,
         }
@@ -169,7 +169,7 @@ impl Ledger {
         let edges: Vec<_> = spec.after.iter().map(|edge| edge.on).collect();
         for on in edges {
             self.note(match on {
-                Success => "start after a success",
+                Success | EdgeKind::FirstFailure => "start after a success",
                 End => "start after an end",
                 Death => "start after a death",
             });
@@ -186,6 +186,18 @@ impl Ledger {
             flow.is_cancelled || self.has_lost_parent(&flow.spec) || self.ends_with_parent(&flow.spec);
         match (value.get("result"), &flow.spec.parent) {
             (Some(result), Some(parent)) => node.check_edge(parent.on, Some(result)),
+            _ if value["job"].is_string() => {
+                let all = self.with_descendants(node.ids().to_vec());
+                let open = all.iter().find(|id| matches!(self.jobs[id].status, Status::Live | Status::Dead));
+                let named =
+                    node.ids().iter().find(|id| value["job"] == id.to_string()).map(|id| &self.jobs[id]);
+                let has_failed = named.is_some_and(|job| job.has_died || job.status == Status::Cancelled);
+                ensure(has_failed && open.is_none(), COMPENSATED, || {
+                    format!("{child} gave {value} before {open:?}")
+                })?;
+                self.note("first failure");
+                Ok(())
+            }
             _ => ensure(is_cancelled || node.state() == State::Cancelled, DEPENDENCIES, || {
                 format!("the parent of {child} got {value}")
             }),
@@ -252,7 +264,8 @@ impl Ledger {
         let follows_parent = self.has_lost_parent(&flow.spec)
             && (view.is_none_or(|view| view.state == WorkflowState::Cancelled)
                 || !flow.is_orphan && has(State::Running) && !has_died);
-        let is_cancelled = flow.is_cancelled || follows_parent;
+        let has_failed = flow.has_first_failure && !self.has_lost_parent(&flow.spec);
+        let is_cancelled = flow.is_cancelled || follows_parent || has_failed;
         for node in nodes.iter().filter(|node| !is_cancelled && !node.has_started()) {
             let edges = node.edges();
             let must_start = match edges[..] {

@@ -2,6 +2,7 @@
 
 mod backup;
 mod budgets;
+mod endings;
 mod node;
 mod ownership;
 mod placement;

@@ -34,6 +34,7 @@ fn every_invariant_holds_on_every_seed() {
             "crash",
             "deleted workflow",
             "end records left for the next round",
+            "first failure",
             "loaded step",
             "repeated addition",
             "repeated start",

@@ -2,6 +2,7 @@
 
 use tower::{Layer, Service};
 use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::SettingsChange;
 
 use super::WorkerBuilder;
 use crate::context::{JobCtx, StateMap};
@@ -44,6 +45,43 @@ impl WorkerBuilder {
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add_blocking(kind, H::Job::QUEUE, handler.clone());
         }
+        self
+    }
+
+    /// Registers the failure hook of a job type: an async handler that gets the payload of each such job that
+    /// becomes dead, is cancelled or expires, even one that has never started.
+    ///
+    /// ```
+    /// use windlass_worker::{Job, JobCtx, Worker};
+    ///
+    /// #[derive(serde::Serialize, serde::Deserialize, Job)]
+    /// struct Order { id: u64 }
+    ///
+    /// async fn release(order: Order, job: JobCtx) {
+    ///     println!("order {} has failed: {:?}", order.id, job.ended());
+    /// }
+    ///
+    /// let worker = Worker::builder("127.0.0.1:7421").register(async |_: Order| ()).on_failure(release).build();
+    /// ```
+    ///
+    /// The hook is an ordinary job of the kind `KIND.failed`, with retries and steps. The worker stores it as a
+    /// setting of its queues when it starts.
+    pub fn on_failure<M: 'static, H: JobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
+        self.check_type::<H::Job>();
+        for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
+            let hook = format!("{kind}.failed");
+            self = self.add(&hook, H::Job::QUEUE, handler.clone()).failure_hook(*kind, hook);
+        }
+        self
+    }
+
+    /// Makes the jobs of the kind `hook` the [failure hook](WorkerBuilder::on_failure) of `kind`. Register
+    /// their handler with [`handle`](WorkerBuilder::handle) or [`handle_blocking`](WorkerBuilder::handle_blocking).
+    pub fn failure_hook(mut self, kind: impl Into<String>, hook: impl Into<String>) -> WorkerBuilder {
+        let (kind, hook) = (kind.into(), hook.into());
+        let invalid = SettingsChange::hooks([(kind.clone(), Some(hook.clone()))]).validate().err();
+        self.problem = self.problem.or(invalid.map(|error| error.message));
+        self.failure_hooks.insert(kind, hook);
         self
     }
 

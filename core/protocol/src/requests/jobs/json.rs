@@ -4,8 +4,8 @@
 use serde::{Serialize, Serializer};
 
 use crate::id::{JobId, QueueName};
-use crate::job::{JobState, Metadata};
-use crate::requests::{AttemptView, JobView, PayloadJson};
+use crate::job::{EndedJob, JobState, Metadata};
+use crate::requests::{AttemptView, JobView, PayloadJson, WaitingFor};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
@@ -64,6 +64,17 @@ pub(crate) struct JobJson<'a> {
     result: Option<PayloadJson<'a>>,
     /// Why the job is in its state, for example its last error.
     reason: &'a str,
+    /// The waits at which the job is suspended. Omitted if there is none, and in lists of jobs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    waiting_for: Vec<WaitingFor>,
+    /// The id of the job's latest failure hook, which is in the same queue. Omitted if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    hook: Option<JobId>,
+    /// In a failure hook: the job that has ended. Omitted for other jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    ended: Option<&'a EndedJob>,
     /// The progress of the running attempt, as a percentage and a message.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<serde_json::Value>>))]
     progress: &'a Option<(u8, String)>,
@@ -154,6 +165,9 @@ impl Serialize for JobView {
             // instead.
             result: self.result.as_ref().filter(|result| result.as_note().is_none()).map(PayloadJson),
             reason: self.shown_reason(),
+            waiting_for: self.waiting_for(),
+            hook: self.hook(),
+            ended: self.ended(),
             progress: &self.progress,
             last_progress: self.last_progress(),
             cancel_requested: self.cancel_requested,

@@ -1,4 +1,6 @@
-//! Defines the call with which an application declares the limits and the retention of a queue.
+//! Defines the call with which an application declares the limits, retention and hooks of a queue.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -6,8 +8,8 @@ use crate::id::QueueName;
 use crate::requests::queues::retention::present;
 use crate::requests::{GroupSetting, LengthLimits, QueueLimits, RetentionChange, StartRate};
 
-/// Stores the limits and the retention that an application declares for a queue, all in one commit. Without
-/// the operator's role, it only compares them with the stored ones.
+/// Stores what an application declares for a queue, all in one commit. Without the operator's role, it stores
+/// only the failure hooks, and compares the rest with the stored values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -35,6 +37,9 @@ pub struct DeclareQueue {
     /// The limits of groups and patterns, in any order.
     #[serde(default)]
     pub groups: Vec<GroupDeclaration>,
+    /// The kind of the failure hook for each job kind. The hooks of other kinds stay as they are.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub on_failure: BTreeMap<String, String>,
 }
 
 impl DeclareQueue {
@@ -49,6 +54,7 @@ impl DeclareQueue {
             retention: None,
             kinds: Vec::new(),
             groups: Vec::new(),
+            on_failure: BTreeMap::new(),
         }
     }
 }

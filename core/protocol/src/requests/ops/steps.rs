@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{JobId, QueueName};
-use crate::job::Payload;
+use crate::id::{InvalidName, JobId, QueueName};
+use crate::job::{JobSpec, Payload, WaitType};
 use crate::json::millis;
 use crate::requests::leases::LeaseRef;
 use crate::requests::{Forgotten, NodeRef, StepView};
 use crate::time::Timestamp;
+use crate::unique::{UniqueKey, UniqueScope};
 
 /// Saves a step of a running job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,12 +91,19 @@ pub struct OpenWait {
     /// Waits for the first of up to 16 signals. The value is then `{"signal", "value"}`.
     #[serde(default)]
     pub signals: Vec<String>,
+    /// What the job's `waiting_for` shows: `signal`, which is the default, `sleep` or `step_retry`.
+    #[serde(default, rename = "type", skip_serializing_if = "WaitType::is_signal")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub purpose: WaitType,
+    /// With the type `step_retry`: the name of the step that has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
 }
 
 impl OpenWait {
     /// Creates a wait for the first of `signals`, or for its own name if there are none.
     pub fn new(name: String, signals: Vec<String>, timeout_ms: Option<u64>) -> OpenWait {
-        OpenWait { name, timeout_ms, until_ms: None, signals }
+        OpenWait { name, timeout_ms, signals, ..OpenWait::default() }
     }
 
     /// Returns the deadline of the wait if it begins `now`. It may have passed.
@@ -163,6 +171,26 @@ pub enum Recipient {
     Job(JobId, Option<QueueName>),
     /// The job of a node.
     Node(NodeRef),
+    /// The job that holds a unique key in a queue.
+    Unique(QueueName, UniqueKey),
+}
+
+impl Recipient {
+    /// Returns the job that holds the unique key of `job`. The kind may be empty if it is no part of the key.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if the job has no valid unique key.
+    pub fn holder_of(queue: QueueName, mut job: JobSpec, now: Timestamp) -> Result<Recipient, InvalidName> {
+        let missing = || InvalidName("give the option unique, which says how to find the job".to_owned());
+        let unique = job.unique().ok_or_else(missing)?.clone();
+        if job.kind.is_empty() && unique.per == UniqueScope::Kind {
+            return Err(InvalidName("give the job's kind, which is part of its unique key".to_owned()));
+        } else if job.kind.is_empty() {
+            "any".clone_into(&mut job.kind);
+        }
+        job.validate(now)?;
+        Ok(Recipient::Unique(queue, unique.key_of(&job.kind, &job.payload)))
+    }
 }
 
 /// How a signal is stored. The job of a node takes only single signals.
@@ -178,6 +206,10 @@ pub enum SignalMode {
     Replace,
 }
 
+/// Begins the idempotency key that a library generates for one call, to cover its own retries. If the job has
+/// ended, such a signal is recognised by its value, like one without a key.
+pub const GENERATED_KEY_PREFIX: &str = "windlass-call-";
+
 /// Sends a signal to a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -192,7 +224,8 @@ pub struct SendSignal {
     /// Any JSON value of up to 4 MiB.
     #[serde(with = "json_payload")]
     pub value: Payload,
-    /// The idempotency key. A signal with the same name and key is a duplicate, also in a later turn.
+    /// The idempotency key. A signal with the same recipient, name and key is a duplicate, also in a later
+    /// turn and after the job has ended. See also [`GENERATED_KEY_PREFIX`].
     pub key: Option<String>,
     /// The turn that the job must be in, such as `turns:3` or `shops:1@pages:7`. By default any turn takes
     /// it.

@@ -122,7 +122,7 @@ operations! {
             "queue.settings.get" Read Repeat [Support] Queue(queue);
         /// Changes settings of a queue in one commit.
         ChangeQueueSettings: _ -> SettingsReport, "queue.settings.set" Steer Repeat [Broadcast] Queue(queue);
-        /// Stores the limits and the retention that an application declares.
+        /// Stores the limits, the retention and the failure hooks that an application declares.
         DeclareQueue: _ -> QueueDeclared, "queue.declare" Steer Repeat [Broadcast] Queue(queue);
         /// Lists the groups of a queue and their limits.
         ListGroups: { queue: QueueName } -> GroupsView,
@@ -153,6 +153,10 @@ operations! {
         /// Makes a cancellation wake a job instead of ending it.
         WakeOnCancel: { lease: LeaseRef } -> Done,
             "job.wake_on_cancel" Work Repeat [Stepwise] Queue(lease.queue) frame 113;
+        /// Cancels the children that a running job has started for its wait `step`. The count is 0 if the job
+        /// no longer waits for any.
+        CancelChildren: { lease: LeaseRef, step: String } -> Done,
+            "job.children.cancel" Work Repeat Queue(lease.queue);
         /// Gives the reason for the snooze or throttle that the worker is about to report.
         ExplainDelay: { lease: LeaseRef, reason: String } -> Accepted,
             "job.delay.explain" Work Repeat Queue(lease.queue);

@@ -143,7 +143,8 @@ fn default_values(stored: Retention) -> Map<String, Value> {
 /// Returns the settings in a view or a change by name.
 fn values(document: Value) -> Map<String, Value> {
     let Value::Object(mut members) = document else { return Map::new() };
-    members.retain(|name, _| !["declared", "sources", "as_declaration"].contains(&name.as_str()));
+    members
+        .retain(|name, _| !["declared", "sources", "as_declaration", "on_failure"].contains(&name.as_str()));
     if let Some(Value::Object(retention)) = members.remove("retention") {
         members.extend(retention.into_iter().map(|(name, value)| (format!("retention.{name}"), value)));
     }

@@ -1,13 +1,13 @@
 //! Defines the settings of a queue as one document, and the defaults for new queues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::retention::present;
 use crate::id::QueueName;
-use crate::job::JobState;
+use crate::job::{JobState, validate_kind};
 use crate::requests::body::Object;
 use crate::requests::{
     ApiError, ErrorCode, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView, Retention,
@@ -34,6 +34,8 @@ pub struct SettingsView {
     /// The final states for which the queue publishes an event.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::requests::openapi::EndState>, inline))]
     pub events: BTreeSet<JobState>,
+    /// The kind of the failure hook for each job kind that has one.
+    pub on_failure: BTreeMap<String, String>,
     /// How long ended jobs are kept.
     pub retention: RetentionSettings,
     /// The arguments with which an AMQP client or a subscription has declared the queue, or null. They cannot
@@ -108,6 +110,11 @@ pub struct SettingsChange {
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<crate::requests::openapi::EndState>>, inline))]
     pub events: Option<Option<BTreeSet<JobState>>>,
+    /// The failure hooks to change: the hook's kind for each job kind, or `null` to remove that hook. `null`
+    /// in place of the object removes all hooks.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<BTreeMap<String, Option<String>>>))]
+    pub on_failure: Option<Option<HookChanges>>,
     /// The members of the retention to change. `null` restores all of them.
     #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Option<RetentionChange>>,
@@ -123,6 +130,20 @@ pub struct SettingsChange {
     /// changed then stays as it is.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub as_declaration: bool,
+}
+
+/// The kind of the failure hook for each job kind, or `None` to remove the hook.
+pub type HookChanges = BTreeMap<String, Option<String>>;
+
+fn validate_hook(kind: &str, hook: Option<&str>) -> Result<(), ApiError> {
+    let invalid = |text: &str| ApiError::new(ErrorCode::Invalid, format!("on_failure: {text}"));
+    [kind].into_iter().chain(hook).try_for_each(validate_kind).map_err(|error| invalid(&error.0))?;
+    if hook == Some(kind) {
+        return Err(invalid(&format!(
+            "the hook of the kind {kind} must have another kind, such as {kind}.failed"
+        )));
+    }
+    Ok(())
 }
 
 /// Like [`present`], but refuses a list, which serde would read as the members in their order.
@@ -153,6 +174,8 @@ impl SettingsChange {
         self.limits(QueueLimits::default()).validate()?;
         self.group_by.iter().flatten().try_for_each(|path| validate_path(path))?;
         QueueEvents { states: self.events.clone().flatten().unwrap_or_default() }.validate()?;
+        let mut hooks = self.on_failure.iter().flatten().flatten();
+        hooks.try_for_each(|(kind, hook)| validate_hook(kind, hook.as_deref()))?;
         self.retention_change().validate()
     }
 
@@ -180,6 +203,11 @@ impl SettingsChange {
     /// Returns the change of the payload path from which new jobs get their group.
     pub fn grouping_by(path: Option<String>) -> SettingsChange {
         SettingsChange { group_by: Some(path), ..SettingsChange::default() }
+    }
+
+    /// Returns the change that sets or removes the failure hooks of these kinds.
+    pub fn hooks(changes: impl IntoIterator<Item = (String, Option<String>)>) -> SettingsChange {
+        SettingsChange { on_failure: Some(Some(changes.into_iter().collect())), ..SettingsChange::default() }
     }
 
     /// Returns the change that pauses or resumes a queue.

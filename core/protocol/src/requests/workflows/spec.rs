@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::id::QueueName;
+use crate::id::{JobId, QueueName};
 use crate::job::JobSpec;
 use crate::names::named_enum;
 use crate::requests::leases::LeaseRef;
@@ -31,7 +31,7 @@ pub struct WorkflowOptions {
     pub on_failure: Option<String>,
     /// The time from the start after which the workflow fails, in milliseconds. Defaults to none.
     pub deadline_ms: Option<u64>,
-    /// A hash of the jobs that the parent is going to add, of up to 128 bytes. A repeated start with another
+    /// A hash of the jobs that the parent is going to add, of up to 2 KiB. A repeated start with another
     /// digest is refused, and the parent's signal has it in the member `digest`.
     pub digest: Option<String>,
 }
@@ -80,6 +80,8 @@ named_enum! {
         End = "end",
         /// The earlier node's job is dead, or one job of its batch.
         Death = "death",
+        /// Only for a parent: like `success`, but the first dead or cancelled job ends the workflow.
+        FirstFailure = "first_failure",
     }
 }
 
@@ -101,7 +103,8 @@ pub struct Edge {
 /// The running job that starts a workflow and waits for one of its nodes.
 ///
 /// When the node lets it go on, the job gets the signal `step` with the value `{"result": …}`. If there will
-/// be no result, the value is `{"error": "…"}`. The workflow is cancelled when the job ends, unless the job
+/// be no result, the value is `{"error": "…"}`, with a [`cause`](ChildrenFailed) if jobs have failed. The
+/// workflow is cancelled when the job ends, unless the job
 /// is dead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ParentSpec {
@@ -111,8 +114,32 @@ pub struct ParentSpec {
     pub step: String,
     /// The node that the job waits for.
     pub node: String,
-    /// [`EdgeKind::Success`] or [`EdgeKind::End`].
+    /// [`EdgeKind::Success`], [`EdgeKind::FirstFailure`] or [`EdgeKind::End`].
     pub on: EdgeKind,
+}
+
+named_enum! {
+    /// Why a workflow, or the children of a job, have failed.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Deserialize)]
+    pub enum FailureCause {
+        /// A job is dead.
+        Dead = "dead",
+        /// A job or the whole workflow was cancelled, or a job was deleted.
+        Cancelled = "cancelled",
+        /// The deadline has passed.
+        Deadline = "deadline",
+    }
+}
+
+/// The value of a parent's signal if its children have failed. All of them have stopped by then.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildrenFailed {
+    /// The cause.
+    pub cause: FailureCause,
+    /// The child at fault, if the failure began with one.
+    pub job: Option<JobId>,
+    /// The error of a dead child, or else a description of the cause.
+    pub error: String,
 }
 
 impl WorkflowSpec {

@@ -1,67 +1,63 @@
-//! Explains what a suspended job waits for.
+//! Finds out what a suspended job waits for.
 
 use windlass_core::access::Grant;
-use windlass_core::limits;
-use windlass_core::requests::JobView;
-use windlass_core::requests::suspended_at;
+use windlass_core::job::{WaitDetail, WaitType};
+use windlass_core::requests::{JobView, WaitingFor, WorkflowNodeState, suspended_at};
 use windlass_core::step::StepFailure;
-use windlass_core::workflow::END_SIGNAL_PREFIX;
+use windlass_core::workflow::{END_SIGNAL_PREFIX, Workflow};
 
 use super::owner_of;
 use crate::dispatch::DispatcherParts;
 
-/// The maximum number of waits in a job's reason. Its list of steps has all of them.
-const EXPLAINED_WAITS_MAX: usize = 10;
-
 impl DispatcherParts {
-    /// Explains the wait between two tries of a step, which the libraries name in the step's value.
-    async fn why_backing_off(&self, job: &JobView, wait: &str) -> Option<String> {
-        let queue = self.registry.find(&job.queue).filter(|_| wait.starts_with("retry-"))?;
-        let owner = owner_of(&queue, job);
-        let page =
-            self.writer.read(move |store| owner.page(store, "", limits::PAGE_MAX as usize)).await.ok()?;
-        page.steps.iter().find_map(|step| {
-            let failure =
-                StepFailure::of(step.value.as_ref()?).filter(|it| it.wait.as_deref() == Some(wait))?;
-            let (name, count, error) = (&step.name, failure.failures, failure.error);
-            Some(format!(
-                "step {name:?} has failed on try {count}: {error}; the signal {wait} ends its backoff"
-            ))
-        })
+    /// Returns the waits at which a job is suspended.
+    pub(in crate::dispatch) async fn waiting_for(&self, grant: &Grant, job: &JobView) -> Vec<WaitingFor> {
+        let (now, mut waits) = (self.clock.now().wall, Vec::new());
+        for (name, signals) in job.awaited(now).map(|_| job.meta.run.waits()).unwrap_or_default() {
+            let WaitDetail { purpose, step, until } = job.wait_detail(&name, now);
+            waits.push(match (purpose, step, windlass_core::budget::of_wait(&name)) {
+                (.., Some(budget)) => {
+                    let reason = self.budgets.explain(&name).unwrap_or_else(|| suspended_at(&name));
+                    WaitingFor::Budget { name: budget.to_owned(), reason }
+                }
+                (WaitType::StepRetry, Some(step), _) => {
+                    let failure = self.failure_of(job, &step).await;
+                    let (failures, error) = failure.map(|it| (it.failures, it.error)).unwrap_or_default();
+                    WaitingFor::StepRetry { name: step, signal: name, failures, error, until }
+                }
+                (WaitType::Sleep | WaitType::StepRetry, ..) => WaitingFor::Sleep { name, until },
+                (WaitType::Signal, ..) => match self.awaited_children(job, &name).await {
+                    Some(children) if children.is_visible_to(grant) => describe(name, &children),
+                    _ => WaitingFor::Signal { name, signals, until },
+                },
+            });
+        }
+        waits
     }
 
-    pub(in crate::dispatch) async fn why_suspended(&self, grant: &Grant, job: &JobView) -> Option<String> {
-        job.awaited(self.clock.now().wall)?;
-        let (waits, mut reasons) = (job.meta.run.waits(), Vec::new());
-        for (name, signals) in waits.iter().take(EXPLAINED_WAITS_MAX) {
-            reasons.push(self.explain_wait(grant, job, name, signals).await);
-        }
-        if waits.len() > reasons.len() {
-            reasons.push(format!("{} more waits", waits.len() - reasons.len()));
-        }
-        Some(reasons.join("; "))
+    async fn failure_of(&self, job: &JobView, step: &str) -> Option<StepFailure> {
+        let (owner, step) = (owner_of(&self.registry.find(&job.queue)?, job), step.to_owned());
+        StepFailure::of(&self.writer.read(move |store| owner.saved(store, &step)).await.ok()??)
     }
 
-    async fn explain_wait(&self, grant: &Grant, job: &JobView, step: &str, signals: &[String]) -> String {
-        if let Some(reason) = self.budgets.explain(step) {
-            return reason;
+    async fn awaited_children(&self, job: &JobView, wait: &str) -> Option<Workflow> {
+        if let Some(id) = wait.strip_prefix(END_SIGNAL_PREFIX)
+            && let Ok(children) = self.workflows().find(id).await
+        {
+            return Some(children);
         }
-        let children = match step.strip_prefix(END_SIGNAL_PREFIX) {
-            Some(id) => self.workflows().find(id).await.ok(),
-            None => None,
-        };
-        let children =
-            if children.is_some() { children } else { self.workflows().children_of(job, step).await };
-        let Some(children) = children.filter(|found| found.is_visible_to(grant)) else {
-            if let Some(reason) = self.why_backing_off(job, step).await {
-                return reason;
-            }
-            let signals = signals.join(", ");
-            let until = if signals.is_empty() { "" } else { " until one of these signals: " };
-            return format!("{}{until}{signals}", suspended_at(step));
-        };
-        let (id, nodes) = (children.id(), children.view().nodes);
-        let why = nodes.iter().map(|node| node.reason.as_str()).find(|why| !why.is_empty());
-        format!("waits for the workflow {id}: {}", why.unwrap_or("its jobs have succeeded"))
+        self.workflows().children_of(job, wait).await
     }
+}
+
+fn describe(name: String, children: &Workflow) -> WaitingFor {
+    let (nodes, mut pending, mut dead) = (children.view().nodes, 0, 0);
+    for node in &nodes {
+        let is_pending = matches!(node.state, WorkflowNodeState::Held | WorkflowNodeState::Running);
+        pending += node.batch.map_or(is_pending.into(), |counts| counts.pending());
+        dead += node.batch.map_or((node.state == WorkflowNodeState::Dead).into(), |counts| counts.dead);
+    }
+    let reason = nodes.into_iter().map(|node| node.reason).find(|why| !why.is_empty());
+    let reason = reason.unwrap_or_else(|| "its jobs have succeeded".to_owned());
+    WaitingFor::Children { name, workflow: children.id(), pending, dead, reason, until: children.deadline() }
 }

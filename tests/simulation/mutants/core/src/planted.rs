@@ -47,3 +47,13 @@ pub fn with<R>(name: &str, body: impl FnOnce() -> R) -> R {
     let _off = Off;
     body()
 }
+
+thread_local! {
+    /// The writes that an injected bug has moved to a later commit.
+    pub(crate) static DELAYED: std::cell::RefCell<Vec<crate::store::Write>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
+/// Moves the last write of a batch to [`DELAYED`].
+pub(crate) fn delay_last(writes: &mut Vec<crate::store::Write>) {
+    DELAYED.with_borrow_mut(|delayed| delayed.extend(writes.pop()));
+}

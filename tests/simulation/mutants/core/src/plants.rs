@@ -11,6 +11,8 @@ mod chunks;
 mod driver;
 #[path = "plants/durability.rs"]
 mod durability;
+#[path = "plants/endings.rs"]
+mod endings;
 #[path = "plants/groups.rs"]
 mod groups;
 #[path = "plants/ids.rs"]
@@ -96,6 +98,7 @@ pub fn all() -> Vec<&'static Plant> {
         windows::PLANTS,
         workers::PLANTS,
         budgets::PLANTS,
+        endings::PLANTS,
         workflows::PLANTS,
     ];
     groups.into_iter().flatten().collect()

@@ -57,8 +57,14 @@ class StoredJob:
         steps, state = self.steps, self.view["state"]
         if state in ("succeeded", "expired", "cancelled"):
             raise conflict(f"job {self.view['id']} is {state}", "cancelled" if state == "cancelled" else "ended")
-        if self.is_cancelling:
-            is_interrupted = self.on_cancel != "wake" or signal in steps.signals_of(steps.open_waits())
+        if state == "dead" and self.view.get("hook"):
+            raise conflict(f"job {self.view['id']} is dead, and its failure hook has been enqueued", "ended")
+        if self.is_cancelling and self.on_cancel != "wake":
+            is_interrupted = True
+        elif signal.endswith("#"):
+            is_interrupted = False  # A compensation can go on reading a series.
+        elif self.is_cancelling:
+            is_interrupted = signal in steps.signals_of(steps.open_waits())
         else:
             is_interrupted = signal in steps.interrupted - steps.signals_of(steps.awaited)
         if is_interrupted:

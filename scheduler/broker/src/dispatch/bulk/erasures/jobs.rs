@@ -1,4 +1,4 @@
-//! Deletes jobs with their descendants, without running any compensation.
+//! Deletes jobs with their descendants and failure hooks, without running any compensation or hook.
 //!
 //! A job is deleted after its descendants, because only it leads to them when an erasure resumes.
 
@@ -75,15 +75,19 @@ impl Pass<'_> {
         for job in jobs {
             let is_parent = job.meta.run.steps.is_some();
             let must_stop = job.state == JobState::Running || is_parent && !job.state.is_final();
-            if let Some(queue) =
-                self.parts.registry.find(&job.queue).filter(|_| must_stop && !job.cancel_requested)
+            let is_terminated = job.cancel_requested && job.meta.run.skips_hook;
+            if let Some(queue) = self.parts.registry.find(&job.queue).filter(|_| must_stop && !is_terminated)
             {
                 let how = CancelMode::AtOnce;
                 let command = || Command::End { reply: next_request(), id: job.id, known: None, how };
                 had_effect(retry_while_busy(|| queue.ask_job(command())).await)?;
             }
             // A running job can start further children.
-            if job.state == JobState::Running || is_parent && !self.erase_children(&job).await? {
+            let hook = Vec::from_iter(job.meta.run.hook.map(|id| (job.queue.clone(), id)));
+            if job.state == JobState::Running
+                || is_parent && !self.erase_children(&job).await?
+                || !self.erase_descendants(&job, &hook).await?
+            {
                 left.push((job.queue, job.id));
             } else {
                 free.push(job);
