@@ -9,13 +9,15 @@
  * | wait for a job, follow it, change it or cancel it | {@link JobHandle} |
  * | write a handler | {@link JobType.handle}, {@link JobContext}, {@link Retry}, {@link Dead}, {@link Snooze} |
  * | save progress and wait for signals | {@link StepMethods}, {@link FlowMethods} |
+ * | send signals | {@link defineSignal}, {@link JobHandle.signal}, {@link JobType.byKey} |
+ * | run code when a job fails | {@link JobType.onFailure} |
  * | run a graph or a batch of jobs | {@link Workflow}, {@link WorkflowHandle} |
  * | publish and read messages | {@link Windlass.publish}, {@link Windlass.subscribe}, {@link Stream} |
  * | declare schedules and limits | {@link Windlass.schedule}, {@link Windlass.limit}, {@link Windlass.apply} |
  * | handle errors | {@link WindlassError}, {@link SchemaError} |
  *
- * Only `Windlass` and the errors are exported as values. The other classes are exported as types, and methods return
- * their instances. Times are a {@link Duration}, and sizes a {@link Size}.
+ * Only `Windlass`, `defineSignal` and the errors are exported as values. The other classes are exported as types, and
+ * methods return their instances. Times are a {@link Duration}, and sizes a {@link Size}.
  *
  * The examples of this reference import the following file:
  *
@@ -41,6 +43,7 @@
 export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations/declarations.js";
 export type { Duration } from "./common/duration.js";
 export {
+  ChildFailed,
   JobFailed,
   PartlyEnqueued,
   QueueFull,
@@ -61,14 +64,27 @@ export type {
   JobStatus,
   JobStep,
   ResultOptions,
-  SignalOptions,
 } from "./client/handle.js";
-export type { Handler, HandlerOptions, Job, JobContext, ManyOptions, SingleOptions } from "./client/handler.js";
+export type {
+  Handler,
+  HandlerOptions,
+  HookContext,
+  HookOptions,
+  Job,
+  JobContext,
+  ManyOptions,
+  SingleOptions,
+} from "./client/handler.js";
+export type { EndedJob } from "./client/failure-hooks.js";
+export type { KeyedJob } from "./client/keyed-job.js";
+export type { ScheduleStatus } from "./client/schedules.js";
+export { defineSignal, type SendOptions, type SignalOptions, type SignalType } from "./client/signals.js";
+export type { BudgetWait, ChildrenWait, SignalWait, StepRetryWait, Wait, WaitingFor } from "./client/waiting.js";
 export type { JobRequest, MessageRequest } from "./client/draft.js";
 export type { JobType, Subscription } from "./client/job-type.js";
 export type { JsonOptions } from "./common/json.js";
 export type { Logger } from "./common/log.js";
-export type { JobDefaults, JobOptions, MessageOptions, Unique } from "./client/options.js";
+export type { JobDefaults, JobOptions, MessageOptions, RequestOptions, Unique } from "./client/options.js";
 export type { OutboxRow, Transaction, TransactionOption } from "./client/outbox.js";
 export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "./common/outcomes.js";
 export type { EnqueueOutcome, OutgoingJob, Published, PublishedMany } from "./client/producer.js";
@@ -83,6 +99,7 @@ export type {
   Delivered,
   FirstSignal,
   FlowMethods,
+  RunAllOptions,
   StepMethods,
   StepOptions,
   Stored,

@@ -53,8 +53,8 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       });
       const handle = await main.enqueue();
       await runAll([handler]);
-      await handle.cancel();
       await handle.signal("approved");
+      await handle.cancel();
       await runAll([handler]);
       await handle.cancel();
       await advance("1h");

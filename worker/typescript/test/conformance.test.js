@@ -42,10 +42,16 @@ class Script {
     this.program = new Program(this.jobs, this.queue);
   }
 
-  async verify({ handler, script, job = {}, differsIn }, target) {
+  async verify({ handler, script, job = {}, on_failure: hook, differsIn }, target) {
     this.program.load(handler);
     this.program.budget = this.jobs.budget(randomUUID());
     const { max_attempts: maxAttempts, expires_in: expiresIn, keep_expiry: keepExpiry, ...options } = job;
+    this.uniqueKey = options.unique;
+    options.unique &&= { key: this.uniqueKey };
+    if (hook) {
+      this.program.addHook(hook);
+      await this.jobs.apply();
+    }
     this.handle = await this.program.main.enqueue(null, { maxAttempts, expiresIn, keepExpiry, ...options });
     const play = async () => {
       for (const incident of script) await this.apply(incident);
@@ -70,11 +76,13 @@ class Script {
     if (operation in this) return this[operation](...args);
     const { key, turn } = options;
     if (key || turn) args.push({ idempotencyKey: key, ...(turn && { turn }) });
-    const answer = await handle[operation](...args).then(
+    const target = options.by_key ? this.program.main.byKey(this.uniqueKey) : handle;
+    const answer = await target[operation](...args).then(
       (sent) => (sent?.duplicate ? "duplicate" : "accepted"),
-      (error) => `${error.code}: ${error.message}`,
+      (error) => (options.reason ? error.reason : `${error.code}: ${error.message}`),
     );
-    expectText(incident, answer, options.answer ?? "accepted");
+    if (options.reason) expect(incident, answer, options.reason);
+    else expectText(incident, answer, options.answer ?? "accepted");
   }
 
   enqueue(kind, payload, idempotencyKey) {
@@ -90,7 +98,7 @@ class Script {
   }
 
   async check(incident, handle, options, [expectedState, ...effects]) {
-    const { state, reason, attempt, lastProgress } = await handle.status();
+    const { state, reason, attempt, lastProgress, waitingFor = [] } = await handle.status();
     const order = (list) => (options.any_order ? list.toSorted() : list);
     expect([incident, reason], [state, order(this.program.ledger.splice(0))], [expectedState, order(effects)]);
     expectText(incident, reason, (options.error_typescript ?? options.error ?? "").replace("{id}", handle.id));
@@ -98,6 +106,9 @@ class Script {
     if ("result" in options) expect(incident, await handle.result(), options.result);
     if ("output" in options) expect(incident, await handle.output(), options.output);
     if ("progress" in options) expect(incident, lastProgress?.percent, options.progress);
+    if ("waiting_for" in options) {
+      expect(incident, waitingFor.map(({ type, name }) => `${type} ${name}`).sort(), options.waiting_for);
+    }
     if ("dead_jobs" in options) {
       expect(incident, await this.jobs.count({ queue: this.queue, state: "dead" }), options.dead_jobs);
     }
@@ -232,7 +243,9 @@ it("a worker", async (t) => {
   let noneOlderThan = Date.now();
   for (const scenario of SCENARIOS) {
     await t.test(scenario.name, async (t) => {
-      const script = scenario.uses("hold") ? await ServerScript.behindProxy(t, site) : shared;
+      let script = shared;
+      if (scenario.uses("hold")) script = await ServerScript.behindProxy(t, site);
+      else if (scenario.on_failure) script = new ServerScript(t, site, site.url);
       // The proxy for `hold` reads the requests, so it refuses upgrades.
       const isUpgraded = !isOverHttp && script === shared;
       // The client closes a connection at the age of 30 s, which must not happen just before the scenario's enqueue.

@@ -1,6 +1,15 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { canShareRequests, ifCode, sharedValue, sum, withPayload } from "../common.js";
+import {
+  canShareRequests,
+  ifCode,
+  sharedValue,
+  sleep,
+  sum,
+  WindlassError,
+  withMember,
+  withPayload,
+} from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
 import {
   Connection,
@@ -24,13 +33,15 @@ import {
   type WorkflowBackend,
 } from "../workflow/backend.js";
 import type { EventPage, JobProgress, Position } from "./events.js";
+import type { EndedJson } from "./failure-hooks.js";
 import type { JobAttempt, JobState } from "./handle.js";
 import { MergedEnqueues } from "./merged-enqueues.js";
 import { MergedFollows } from "./merged-follows.js";
 import { MergedWaits } from "./merged-waits.js";
 import { insertRows, type Query } from "./outbox.js";
 import type { OutgoingJob } from "./producer.js";
-import { filterOf, isCounted, type ListedJson, type Search } from "./search.js";
+import { type BulkAct, filterOf, isCounted, type ListedJson, type Search } from "./search.js";
+import type { WaitingJson } from "./waiting.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
@@ -40,6 +51,8 @@ const SLOW_REQUEST_MS_MAX = 300_000;
 const PAGE_JOBS = 50;
 /** How long one request waits for the server to count jobs. */
 const COUNT_WAIT_MS = 2_000;
+/** The longest pause between two requests for the state of a bulk operation. */
+const BULK_POLL_MS_MAX = 500;
 /** A process that has only written to the outbox stays alive for at most this long to ask about it. */
 const OUTBOX_QUESTION_MS = 2_000;
 /** The number of backends that are kept for further clients with the same settings. */
@@ -74,6 +87,9 @@ export interface JobJson {
   last_progress?: JobProgress | null;
   payload?: unknown;
   group?: string | null;
+  waiting_for?: WaitingJson[];
+  hook?: string;
+  ended?: EndedJson;
   attempts?: { worker: string; started_at: number; outcome: JobAttempt["outcome"] | null; error: string }[];
 }
 
@@ -91,6 +107,13 @@ export interface StoredJob {
 interface JobPage {
   jobs: ListedJson[];
   next: string | null;
+}
+
+interface Bulk {
+  id: number;
+  state: "counting" | "running" | "done" | "cancelled" | "failed";
+  done: number;
+  error: string;
 }
 
 interface Summary {
@@ -265,6 +288,11 @@ export class ServerBackend implements Backend {
     return this.#call(request);
   }
 
+  /** Sends a request about stored schedules, which only a real server has. */
+  callSchedules<Response>(request: Request): Promise<Response> {
+    return this.#call(request);
+  }
+
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void> {
     return insertRows(jobs, query);
@@ -297,6 +325,10 @@ export class ServerBackend implements Backend {
 
   async cancel(id: string, queue: string | undefined): Promise<void> {
     await this.call("POST", jobPath(id, "/cancel", queue), "state", { mayRace: true });
+  }
+
+  async delete(id: string, queue: string | undefined): Promise<void> {
+    await this.call("DELETE", jobPath(id, "", queue), "count", { isOnceOnly: true });
   }
 
   async update(id: string, queue: string | undefined, changes: Fields): Promise<void> {
@@ -344,6 +376,33 @@ export class ServerBackend implements Backend {
       ({ id }) => id,
       ifCode("not_found"),
     );
+  }
+
+  /** Sends a signal to the job that holds a unique key, or with `append` the next value of a series. */
+  signalHolder(
+    { fields }: Fields,
+    { name, json, key, turn }: Signal,
+    append: boolean,
+  ): Promise<{ duplicate: boolean }> {
+    return this.call("POST", "/jobs/signal", "duplicate", {
+      body: withMember({ ...fields, name, append, turn }, "value", json),
+      idempotencyKey: key,
+    });
+  }
+
+  /** Runs a bulk operation to its end, and returns the number of jobs that it has changed. */
+  async bulk(act: BulkAct, search: Search): Promise<number> {
+    // The operation would fail without a code, which `spread` needs to skip a namespace that lacks the queue.
+    if (search.queue) await this.call("GET", `/queues/${segment(search.queue)}`, "queue");
+    const body = JSON.stringify({ act, filter: filterOf(search) });
+    let bulk = await this.call<Bulk>("POST", "/bulk", "state", { body, isOnceOnly: true });
+    for (let ms = 10; bulk.state === "counting" || bulk.state === "running"; ms = Math.min(2 * ms, BULK_POLL_MS_MAX)) {
+      await sleep(ms);
+      bulk = await this.call<Bulk>("GET", `/bulk/${bulk.id}`, "state");
+    }
+    if (bulk.state === "done") return bulk.done;
+    const outcome = bulk.state === "failed" ? `has failed (${bulk.error})` : "was cancelled";
+    throw new WindlassError("bulk_failed", `the bulk operation ${bulk.id} ${outcome} after ${bulk.done} jobs`);
   }
 
   /** Returns the number of deleted jobs. */

@@ -104,6 +104,12 @@ export class Draft {
     return json === this.json ? this : Object.assign(Object.create(Draft.prototype), this, { json });
   }
 
+  /** Converts `group: null` to the server's form. Other jobs refuse it, because it may be a missing value there. */
+  asChild(): Draft {
+    if (this.options.group !== null) return this;
+    return Object.assign(Object.create(Draft.prototype), this, { options: { ...this.options, group: "" } });
+  }
+
   /** Checks the final options, after a hook or a schedule has changed them, and returns the keys of the HTTP API. */
   fieldsWith(options: MergedOptions): Record<string, unknown> {
     const fields = encodeOptions(options);

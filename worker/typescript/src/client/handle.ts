@@ -3,7 +3,6 @@
 import {
   checkKeys,
   deadlineIn,
-  derivedId,
   type Duration,
   flag,
   hasCode,
@@ -12,24 +11,19 @@ import {
   type JsonOptions,
   messageOf,
   milliseconds,
-  noOptions,
   optional,
   optionsLast,
   received,
   ResultGone,
   type Schema,
-  seriesName,
   stepName,
-  stepValue,
   TimeoutError,
-  trimmedName,
   Unreachable,
   validate,
   WindlassError,
   withoutOptions,
 } from "../common.js";
 import { isRetryable, noteResultWait, retry } from "../transport.js";
-import type { Signal } from "../workflow/backend.js";
 import type { Backend, JobJson } from "./backend.js";
 import { Draft } from "./draft.js";
 import {
@@ -43,8 +37,11 @@ import {
   offsetOf,
   serverSentEvents,
 } from "./events.js";
+import { type EndedJob, endedOf } from "./failure-hooks.js";
 import { encodeOptions, mergeOptions } from "./options.js";
+import { encodeNext, encodeSignal, type SendOptions, type SignalOptions, type SignalType } from "./signals.js";
 import type { Namespaces } from "./spread.js";
+import { type WaitingFor, waitingOf } from "./waiting.js";
 
 /** How long the methods other than `result()` wait for a job to arrive from the outbox. */
 export const ARRIVAL_MS_MAX = 3_000;
@@ -60,9 +57,9 @@ export type JobState =
   "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
 /**
- * The state of a job at one moment, as {@link JobHandle.status} returns it. There, `payload`, `group` and `attempts`
- * are not enumerable, so a route that responds with a status does not reveal them. They are undefined once the server
- * keeps only the job's final state.
+ * The state of a job at one moment, as {@link JobHandle.status} returns it. There, `payload`, `group`, `attempts`
+ * and `ended` are not enumerable, so a route that responds with a status does not reveal them. They are undefined once
+ * the server keeps only the job's final state.
  */
 export interface JobStatus {
   /** Whether the job waits, runs or has ended. */
@@ -81,6 +78,12 @@ export interface JobStatus {
   group?: string | undefined;
   /** The runs in the job's history, oldest first. `list` does not return them, and the fake records none. */
   attempts?: JobAttempt[];
+  /** The waits at which the job is suspended. It is absent if there is none, and `list` does not return it. */
+  waitingFor?: WaitingFor[];
+  /** The id of the job's latest failure hook, which is in the same queue. It is absent if the job has none. */
+  hook?: string;
+  /** In a failure hook, the job that has ended. `list` does not return it. */
+  ended?: EndedJob | undefined;
 }
 
 /** One run in the history of a job. */
@@ -120,14 +123,6 @@ export interface JobChanges<Payload = unknown> {
   maxAttempts?: number | undefined;
 }
 
-/** The options of {@link JobHandle.signal}. */
-export interface SignalOptions {
-  /** A signal with the same name and key is a `duplicate`, also in a later turn. By default each call has its own. */
-  idempotencyKey?: string | undefined;
-  /** A value of {@link JobContext.turn}. In any other turn, the error has the code `conflict`. */
-  turn?: string | undefined;
-}
-
 /** A step, wait or signal, as {@link JobHandle.steps} returns it. */
 export interface JobStep {
   /** A step and a wait can have the same name. */
@@ -136,25 +131,6 @@ export interface JobStep {
   state: "saved" | "suspended" | "signalled" | "timed_out";
   /** The stored value of a step or signal, and otherwise `null`. */
   value: unknown;
-}
-
-/** @internal */
-export async function encodeSignal(
-  name: string,
-  value: unknown,
-  options?: SignalOptions,
-  rules?: JsonOptions,
-): Promise<Signal> {
-  noOptions("signal()", options, ["idempotencyKey", "turn"]);
-  const json = stepValue(stepName(name), value, rules);
-  const key = optional(trimmedName, "idempotencyKey", options?.idempotencyKey);
-  // A header cannot carry every text.
-  return {
-    name,
-    json,
-    key: key ? await derivedId(key) : crypto.randomUUID(),
-    turn: optional(trimmedName, "turn", options?.turn),
-  };
 }
 
 type JobCall<Response> = (backend: Backend, queue: string | undefined) => Promise<Response>;
@@ -187,13 +163,15 @@ export interface HandleSource {
 }
 
 /** @internal */
-export function statusOf({ state, attempt, reason, progress, last_progress }: JobJson): JobStatus {
+export function statusOf({ state, attempt, reason, progress, last_progress, waiting_for, hook }: JobJson): JobStatus {
   return {
     state,
     attempt,
     reason,
     progress: progress ? { percent: progress[0], message: progress[1] } : undefined,
     ...(last_progress && { lastProgress: last_progress }),
+    ...(waiting_for?.length && { waitingFor: waiting_for.map(waitingOf) }),
+    ...(hook && { hook }),
   };
 }
 
@@ -265,6 +243,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
       payload: { get: () => received(`${job.kind}: payload`, job.payload, rules) },
       group: { value: job.group ?? undefined },
       attempts: { value: attempts },
+      ended: { value: job.ended && endedOf(job.ended) },
     });
   }
 
@@ -318,10 +297,23 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return this.#onceArrived((backend, queue) => backend.cancel(this.id, queue));
   }
 
-  /** Like {@link cancel}, but the function of `onCancel` does not run, or is stopped. It needs an operator's token. */
+  /**
+   * Like {@link cancel}, but the function of `onCancel` does not run, or is stopped, and no failure hook follows. It
+   * needs an operator's token.
+   */
   @withoutOptions(0)
   async terminate(): Promise<void> {
     return this.#onceArrived((backend, queue) => backend.terminate(this.id, queue));
+  }
+
+  /**
+   * Deletes the job with its history and steps. No failure hook follows. It needs an operator's token, and throws an
+   * error with the code `conflict` if the job is running. After {@link Unreachable}, the job may or may not have been
+   * deleted.
+   */
+  @withoutOptions(0)
+  async delete(): Promise<void> {
+    return this.#onceArrived((backend, queue) => backend.delete(this.id, queue));
   }
 
   /**
@@ -355,11 +347,22 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /**
    * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further
-   * one is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A
-   * signal that is late for `waitForFirst` is kept for a later wait.
+   * one is a `duplicate`. So is a repetition after the job has ended, for a day. A signal that is late for
+   * `waitForFirst` is kept for a later wait.
+   *
+   * @throws {@link SchemaError} if the value does not fit the schema of the signal.
+   * @throws {@link WindlassError} with the code `conflict` if the job will never read the signal. Its `reason` is
+   * `ended`, `timed_out` or `cancelled`.
    */
+  signal<Value>(
+    signal: SignalType<Value, unknown>,
+    value: NoInfer<Value>,
+    options?: SignalOptions,
+  ): Promise<{ duplicate: boolean }>;
+  /** With a plain name, the value is not checked. */
+  signal(name: string | SignalType<void>, value?: unknown, options?: SignalOptions): Promise<{ duplicate: boolean }>;
   @optionsLast(3)
-  async signal(name: string, value?: unknown, options?: SignalOptions): Promise<{ duplicate: boolean }> {
+  async signal(name: string | SignalType, value?: unknown, options?: SignalOptions): Promise<{ duplicate: boolean }> {
     const signal = await encodeSignal(name, value, options, this.#source.rules);
     return this.#onceArrived((backend, queue) => backend.signal(this.id, queue, signal));
   }
@@ -373,16 +376,18 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /**
    * Appends a value to a series, which the handler reads with `receive(series)`. A second call with the same
-   * `idempotencyKey` is a `duplicate`. Throws an error with the code `conflict` if the job cannot run again.
+   * `idempotencyKey` is a `duplicate`. It throws the errors of {@link signal}.
    */
+  send<Value>(
+    series: SignalType<Value, unknown>,
+    value: NoInfer<Value>,
+    options?: SendOptions,
+  ): Promise<{ duplicate: boolean }>;
+  /** With a plain name, the value is not checked. */
+  send(series: string | SignalType<void>, value?: unknown, options?: SendOptions): Promise<{ duplicate: boolean }>;
   @optionsLast(3)
-  async send(
-    series: string,
-    value?: unknown,
-    options: { idempotencyKey?: string | undefined } = {},
-  ): Promise<{ duplicate: boolean }> {
-    checkKeys("send()", options, ["idempotencyKey"]);
-    const signal = await encodeSignal(seriesName(series), value, options, this.#source.rules);
+  async send(series: string | SignalType, value?: unknown, options?: SendOptions): Promise<{ duplicate: boolean }> {
+    const signal = await encodeNext(series, value, options, this.#source.rules);
     return this.#onceArrived((backend, queue) => backend.send(this.id, queue, signal));
   }
 

@@ -14,8 +14,11 @@ import {
 } from "../common.js";
 import type { RunningJob } from "../worker/running-job.js";
 import type { UsedAmounts } from "./budget.js";
+import type { JobRequest } from "./draft.js";
+import type { EndedJob } from "./failure-hooks.js";
 import type { Producer } from "./producer.js";
-import type { FlowMethods, StepMethods, StepOptions, Stored } from "./steps.js";
+import type { SignalType } from "./signals.js";
+import type { FlowMethods, Results, RunAllOptions, StepMethods, StepOptions, Stored, WaitOptions } from "./steps.js";
 
 /**
  * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the
@@ -82,6 +85,8 @@ export interface JobContext extends Job, FlowMethods {
   readonly throttles: number;
   /** The person whom the job's data is about. The jobs that the handler enqueues inherit it. */
   readonly subject: string | undefined;
+  /** In a failure hook, the job that has ended. It is undefined in any other job. */
+  readonly ended: EndedJob | undefined;
   /**
    * Appends a JSON value to the job's output, which {@link JobHandle.follow} reads. It neither waits nor throws, and
    * the value is stored before the job's next step, wait or end. A value is dropped with a warning if it cannot be
@@ -114,17 +119,55 @@ export interface JobContext extends Job, FlowMethods {
   ): Promise<Stored<Awaited<Value>>>;
   /** See {@link StepMethods.step}. */
   step<Value>(name: string, run: () => Value, options?: StepOptions): Promise<Stored<Awaited<Value>>>;
+  /** See {@link StepMethods.waitFor}. A signal from {@link defineSignal} gives the value its type. */
+  waitFor<Value = unknown>(
+    signal: string | SignalType<unknown, Value>,
+    options: WaitOptions<Value> & { timeout: Duration },
+  ): Promise<Value | undefined>;
+  /** Without a timeout, the job waits until the signal arrives, so the result is never undefined. */
+  waitFor<Value = unknown>(
+    signal: string | SignalType<unknown, Value>,
+    options?: WaitOptions<Value> & { timeout?: undefined },
+  ): Promise<Value>;
+  /** The form for options that may or may not have a timeout. */
+  waitFor<Value = unknown>(
+    signal: string | SignalType<unknown, Value>,
+    options: WaitOptions<Value>,
+  ): Promise<Value | undefined>;
+  /**
+   * Like {@link StepMethods.runAll}, with further options. With `on: "first_failure"`, the first child that is dead or
+   * cancelled cancels the others. The call throws {@link ChildFailed} when they have stopped.
+   */
+  runAll<const Jobs extends readonly JobRequest[]>(
+    name: string,
+    jobs: Jobs,
+    options?: RunAllOptions & { on?: "success" | "first_failure" | undefined; results?: true },
+  ): Promise<Results<Jobs, never>>;
+  /** With `results: false`, it only waits for the jobs. */
+  runAll(name: string, jobs: readonly JobRequest[], options: RunAllOptions & { results: false }): Promise<void>;
+  /** With `on: "end"`, a job that has not succeeded gives `null`. */
+  runAll<const Jobs extends readonly JobRequest[]>(
+    name: string,
+    jobs: Jobs,
+    options: RunAllOptions & { results?: true },
+  ): Promise<Results<Jobs, null>>;
   /**
    * Returns false if the job had passed this point before the call was deployed. Use it to add a step or wait that such
    * jobs must skip, outside of concurrent branches. The answer is saved, and each turn of a loop gets its own.
    */
   patched(name: string): Promise<boolean>;
   /** Makes the server refuse further values of a series. `receive` returns those that are left, and then undefined. */
-  closeSeries(series: string): Promise<void>;
+  closeSeries(series: string | SignalType): Promise<void>;
   /** Suspends the job until this time. The first call for this name fixes it. */
   sleepUntil(name: string, date: Date): Promise<void>;
   /** Returns the server's time, which follows the test clock. It is not saved. */
   now(): Promise<Date>;
+}
+
+/** A running failure hook, as the function of {@link JobType.onFailure} gets it. */
+export interface HookContext extends JobContext {
+  /** The job that has ended. */
+  readonly ended: EndedJob;
 }
 
 /** The options that {@link JobType.handle} and {@link JobType.handleMany} share. */
@@ -137,6 +180,15 @@ export interface HandlerOptions {
 export interface SingleOptions extends HandlerOptions {
   /** @hidden It is accepted and has no effect. */
   unwind?: true | undefined;
+}
+
+/** The options of {@link JobType.onFailure}. */
+export interface HookOptions extends HandlerOptions {
+  /**
+   * With `false`, the hook gets the stored payload without the schema, so it also runs if an invalid payload has made
+   * the job dead. By default such a payload fails the hook's attempts too.
+   */
+  validate?: boolean | undefined;
 }
 
 /** The options of {@link JobType.handleMany}. */
@@ -158,6 +210,8 @@ export interface Source {
   kinds: string[];
   queue: string;
   isSubscription: boolean;
+  /** For a failure hook: the kinds of the jobs that it follows. */
+  hookOf?: string[];
   payloadSchema: Schema | undefined;
   resultSchema?: Schema | undefined;
   /** The client on which the jobs were defined. */
@@ -171,7 +225,7 @@ export interface ManyLimits {
   concurrency: number;
 }
 
-/** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
+/** A function together with the jobs that it runs. `handle`, `handleMany` and `onFailure` create one for `work`. */
 export class Handler {
   static {
     brand(this, "Handler");

@@ -1,11 +1,31 @@
 // Job types and subscriptions, which connect a name with the types of its payload and result.
 
 import { brand, checkKeys, checkUniquePaths, flag, optionsLast, text, trimmedName } from "../common.js";
+import type { Declarations } from "../declarations/declarations.js";
 import { Draft, type JobRequest } from "./draft.js";
+import { hookKindOf } from "./failure-hooks.js";
 import { ARRIVAL_MS_MAX, JobHandle } from "./handle.js";
-import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
-import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, mergeOptions } from "./options.js";
+import {
+  Handler,
+  type HookContext,
+  type HookOptions,
+  type JobContext,
+  type ManyOptions,
+  type SingleOptions,
+  type Source,
+} from "./handler.js";
+import { KeyedJob } from "./keyed-job.js";
+import {
+  encodeOptions,
+  JOB_KEYS,
+  type JobDefaults,
+  type JobOptions,
+  mergeOptions,
+  type RequestOptions,
+} from "./options.js";
 import type { TransactionOption } from "./outbox.js";
+import { idFromKey } from "./producer.js";
+import { encodeNext, encodeSignal } from "./signals.js";
 import type { Delivered } from "./steps.js";
 import { withCallersKey } from "./unique-key.js";
 
@@ -120,12 +140,42 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   /** The name that was passed to `define`. */
   readonly kind: string;
   readonly #defaults: JobDefaults;
+  readonly #declarations: Declarations;
 
   /** @internal */
-  constructor(source: Source, defaults: JobDefaults) {
+  constructor(source: Source, defaults: JobDefaults, declarations: Declarations) {
     super(source);
     this.kind = source.kinds[0];
     this.#defaults = defaults;
+    this.#declarations = declarations;
+  }
+
+  /**
+   * Declares a failure hook, and returns its handler for `work`. The server enqueues the hook once whenever a job of
+   * this type becomes dead, cancelled or expired, even if it has never started, and after its compensation. No hook
+   * follows a deletion, a purge, `terminate`, a replacement through a unique key, or the cancellation of a dead job.
+   *
+   * The hook is a job of the kind `KIND.failed` in the same queue, with retries and steps. It has the job's payload,
+   * priority, tags, subject and headers, and no group. A starting worker stores the declaration in each of its queues,
+   * and {@link Windlass.apply} in the queue of this type. A job that ends before that gets no hook.
+   */
+  onFailure(run: (payload: Parsed, job: HookContext) => unknown, options?: HookOptions & { validate?: true }): Handler;
+  /** Without validation, the payload has no type. */
+  onFailure(run: (payload: unknown, job: HookContext) => unknown, options: HookOptions): Handler;
+  @optionsLast(2)
+  onFailure(run: (payload: Parsed, job: HookContext) => unknown, options: HookOptions = {}): Handler {
+    checkKeys("onFailure()", options, ["isolate", "validate"]);
+    const { kinds } = this.source;
+    const source = {
+      ...this.source,
+      kinds: kinds.map(hookKindOf),
+      hookOf: kinds,
+      payloadSchema: flag("validate", options.validate ?? true) ? this.source.payloadSchema : undefined,
+      resultSchema: undefined,
+    };
+    const handler = new Handler(source, run, "handle", { isolate: options.isolate });
+    this.#declarations.onFailure(this.queue, kinds);
+    return handler;
   }
 
   /**
@@ -161,7 +211,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   /** Describes a job without sending it, for `enqueueMany`, `schedule`, `row`, chains and batches. */
   @optionsLast(2)
-  job(payload: Payload, options: JobOptions<Payload> = {}): JobRequest<Result, Payload, Returned> {
+  job(payload: Payload, options: RequestOptions<Payload> = {}): JobRequest<Result, Payload, Returned> {
     checkKeys("job()", options, JOB_KEYS);
     return this.#draft(payload, options);
   }
@@ -187,6 +237,44 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
       searchesAllQueues: options.queue === undefined,
     };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
+  }
+
+  /**
+   * Addresses signals to the job that was enqueued with `unique: { key }`, without sending a request. The server looks
+   * for the holder of the unique key with each signal. `queue` and `per` are as in {@link findByKey}. Throws a
+   * `TypeError` if this type computes its unique key from the payload; use {@link find} then.
+   */
+  @optionsLast(2)
+  byKey(key: string, options: { queue?: string | undefined; per?: "kind" | "queue" | undefined } = {}): KeyedJob {
+    checkKeys("byKey()", options, ["queue", "per"]);
+    const own = this.#defaults.unique || {};
+    if (own === true || own.by?.length)
+      throw new TypeError(
+        `${this.kind} computes its unique key from the payload; use find(payload), or enqueue it with unique: { key }`,
+      );
+    const unique = { key: text("the unique key", key), per: options.per ?? own.per };
+    const fields = { kind: this.kind, ...encodeOptions({ queue: options.queue ?? this.queue, unique }) };
+    const job = { fields, payload: undefined };
+    const { producer } = this.source;
+    return new KeyedJob(async (method, name, value, given) => {
+      const signal = await (method === "send" ? encodeNext : encodeSignal)(name, value, given, producer.options);
+      return producer.backends.searchByKey(job, (backend) => backend.signalHolder(job, signal, method === "send"));
+    });
+  }
+
+  /**
+   * Addresses signals to the job that was enqueued with this `idempotencyKey`, without sending a request. `queue`
+   * defaults to that of this type. A signal waits about 3 s for an unknown job, which may still be in the outbox.
+   */
+  @optionsLast(2)
+  byIdempotencyKey(idempotencyKey: string, options: { queue?: string | undefined } = {}): KeyedJob {
+    checkKeys("byIdempotencyKey()", options, ["queue"]);
+    const queue = trimmedName("queue", options.queue ?? this.queue);
+    // An edge runtime can only hash asynchronously, so this cannot return a handle, which needs the id.
+    const id = idFromKey({ kind: this.kind, queue, idempotencyKey: text("the idempotency key", idempotencyKey) });
+    return new KeyedJob(async (method, name, value, given) =>
+      this.byId((await id) as string, { queue })[method](name as string, value, given),
+    );
   }
 
   /**
@@ -253,7 +341,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return id === undefined ? undefined : this.byId(id, { queue });
   }
 
-  #draft(payload: Payload, options: JobOptions<Payload>): Draft {
+  #draft(payload: Payload, options: RequestOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
     return new Draft(
       this.kind,

@@ -65,7 +65,8 @@ export interface JobDefaults<Payload = unknown> {
   retention?: Duration | undefined;
   /**
    * The job's group, such as a customer, of up to 128 bytes. The groups of a queue take turns and can have their own
-   * limits.
+   * limits. A child of `runAll` defaults to the group of its parent, unless its queue orders that group or has
+   * `group_by`.
    */
   group?: string | undefined;
   /**
@@ -105,6 +106,15 @@ export interface JobOptions<Payload = unknown> extends JobDefaults<Payload> {
    * `idempotency_key_reused`, and the job's `handle`.
    */
   idempotencyKey?: string | undefined;
+}
+
+/** The options of {@link JobType.job}. */
+export interface RequestOptions<Payload = unknown> extends Omit<JobOptions<Payload>, "group"> {
+  /**
+   * As in {@link JobDefaults.group}. A job for `runAll` or `addToBatch` may also have `null`, which gives it no group
+   * instead of that of its parent.
+   */
+  group?: string | null | undefined;
 }
 
 /** The options of a message. Those of jobs apply to its copy in each queue. */

@@ -608,12 +608,12 @@ function outgoingOf({ kind, options }: Draft, payload: PropertyDescriptor): Outg
   }) as OutgoingJob;
 }
 
-function idFromKey({
+export function idFromKey({
   idempotencyKey: key,
   queue,
   exchange = DEFAULT_EXCHANGE,
   kind,
-}: OutgoingJob): Eager<string> | undefined {
+}: Pick<OutgoingJob, "idempotencyKey" | "queue" | "exchange" | "kind">): Eager<string> | undefined {
   if (key === undefined) return undefined;
   if (text("idempotencyKey", key) === "") throw new TypeError("idempotencyKey must not be empty");
   return derivedId(queue === undefined ? `key of ${exchange} ${kind} ${key}` : `key ${queue} 0 ${key}`);

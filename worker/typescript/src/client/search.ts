@@ -1,8 +1,9 @@
-// Lists and counts jobs.
+// Lists, counts and changes the jobs that match a query.
 
-import { checkKeys, type JsonOptions, optional, received, text, trimmedName } from "../common.js";
+import { checkKeys, type JsonOptions, optional, received, sum, text, trimmedName } from "../common.js";
 import type { Backend, JobJson } from "./backend.js";
 import { type JobState, type JobStatus, statusOf } from "./handle.js";
+import type { Namespaces } from "./spread.js";
 
 const STATES: readonly JobState[] = [
   "scheduled",
@@ -22,7 +23,7 @@ const COUNTED_STATES: readonly JobState[] = ["scheduled", "ready", "running", "r
 /** How many jobs a list remembers in order to yield each once. They take about 100 MB. */
 const REMEMBERED_JOBS_MAX = 1_000_000;
 
-/** The conditions of {@link Windlass.list} and {@link Windlass.count}. A job must match all that are given. */
+/** The conditions of {@link Windlass.list} and of the methods like it. A job must match all that are given. */
 export interface JobQuery {
   /** The exact name of a queue. By default all queues are searched. */
   queue?: string | undefined;
@@ -99,6 +100,18 @@ export function filterOf({ queue, kind, states, filter }: Search): string {
   ]
     .filter(Boolean)
     .join(" ");
+}
+
+export type BulkAct = "cancel" | "retry" | "delete";
+
+/** Applies an action to the jobs that match, and returns the number of those that it has changed. */
+export async function changeJobs(backends: Namespaces, act: BulkAct, query: JobQuery): Promise<number> {
+  const search = searchOf(`${act}Many()`, query);
+  if (filterOf(search).trim() === "")
+    throw new TypeError(
+      `${act}Many() needs a queue, kind, state or filter, because it would otherwise ${act} all jobs`,
+    );
+  return sum(await backends.whereQueueExists((member) => member.bulk(act, search)));
 }
 
 export async function* listJobs(

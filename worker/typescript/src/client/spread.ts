@@ -48,11 +48,15 @@ export class Namespaces {
     return this.members[this.#rendezvous.choose(new TextEncoder().encode(name))];
   }
 
-  /** The holder of the key may have a group, and so be in any namespace. */
   async find(job: Fields): Promise<string | undefined> {
     const find = async (member: Backend): Promise<string> =>
       (await member.find(job)) ?? Promise.reject(new WindlassError("not_found", ""));
-    return this.#search(await this.memberFor(job, ""), find).catch(ifCode("not_found"));
+    return this.searchByKey(job, find).catch(ifCode("not_found"));
+  }
+
+  /** Like `searchById`, for the holder of a unique key. It may have a group, and so be in any namespace. */
+  async searchByKey<Response>(job: Fields, request: MemberCall<Response>): Promise<Response> {
+    return this.#search(await this.memberFor(job, ""), request);
   }
 
   /** Sends a request about a queue to each namespace, and returns the responses of those that have the queue. */

@@ -4,6 +4,7 @@ import type { Duration, Schema } from "../common.js";
 import type { JobSource } from "../workflow/additions.js";
 import type { Cost } from "./budget.js";
 import type { JobRequest } from "./draft.js";
+import type { SignalType } from "./signals.js";
 
 /**
  * The type of a step's value after it has passed through JSON. For example, a `Date` becomes a `string`, and
@@ -112,6 +113,23 @@ export interface TryStepOptions extends StepOptions {
   backoff?: Duration | undefined;
 }
 
+/** The options of {@link JobContext.runAll}. */
+export interface RunAllOptions {
+  /** The outcome to wait for. Defaults to `"success"`, with which a dead child keeps the job waiting for its repair. */
+  on?: "success" | "end" | "first_failure" | undefined;
+  /**
+   * The time after which the remaining children are cancelled, counted from their start. The call throws
+   * {@link ChildFailed} when they have stopped. By default there is no limit.
+   */
+  timeout?: Duration | undefined;
+  /**
+   * Aborting it rejects the call with the signal's reason, and cancels the children before the handler's next step,
+   * wait or suspension, or after 2 s. Every later run then rejects the call too. The children go on if the handler
+   * fails first, or if the run is ending, as at a suspension, a timeout or a stop of the worker.
+   */
+  signal?: AbortSignal | undefined;
+}
+
 /** The signal that has ended `waitForFirst`. */
 export interface FirstSignal<Name extends string = string, Value = unknown> {
   /** Which of the awaited signals it is. */
@@ -120,12 +138,18 @@ export interface FirstSignal<Name extends string = string, Value = unknown> {
   value: Value;
 }
 
+/** The result of `waitForFirst` for one of its signals. A plain name has a value of the type `Plain`. */
+type FirstOf<Signal, Plain> =
+  Signal extends SignalType<unknown, infer Parsed, infer Name>
+    ? FirstSignal<Name, Parsed>
+    : FirstSignal<Signal & string, Plain>;
+
 type NextState<State> = State | Stored<State> | null | undefined | void;
 
 /** `never` unless the type is known, and stays the same when it passes through JSON. */
 type Unchanged<State> = unknown extends State ? never : [Stored<State>] extends [State] ? State : never;
 
-type Results<Jobs, Failed> = {
+export type Results<Jobs, Failed> = {
   -readonly [Index in keyof Jobs]: Jobs[Index] extends JobRequest<infer Result> ? Result | Failed : never;
 };
 
@@ -225,11 +249,12 @@ export interface StepMethods {
   /**
    * Runs jobs as a batch, suspends this job, and returns their results in order, as in `job.runAll("thumbnails",
    * [shrink.job(a), shrink.job(b)])`. A dead job keeps it waiting. Throws an error with the code `batch_failed` if
-   * there will be no results, as after a cancellation of the batch.
+   * there will be no results; after a cancellation of the batch it is a {@link ChildFailed}.
+   * {@link JobContext.runAll} has further options.
    *
    * Pass the same jobs in the same order in every run, or the attempt fails. If they depend on data that may change,
    * read that data in a step. A deployment may add or remove a member of the payloads, rename a kind, or change a
-   * queue, but must not change the groups or the values that the jobs get.
+   * queue, but must not change the groups, the subjects or the values that the jobs get.
    */
   runAll<const Jobs extends readonly JobRequest[]>(
     name: string,
@@ -340,13 +365,31 @@ export interface FlowMethods {
     signals: readonly Name[],
     options: WaitOptions<Value>,
   ): Promise<FirstSignal<Name, Value> | undefined>;
+  /** With signals from {@link defineSignal}, a test of the result's `name` narrows its `value`. */
+  waitForFirst<const Signal extends string | SignalType, Value = unknown>(
+    name: string,
+    signals: readonly Signal[],
+    options?: WaitOptions<Value> & { timeout?: undefined },
+  ): Promise<FirstOf<Signal, Value>>;
+  /** The form for such signals with a timeout. */
+  waitForFirst<const Signal extends string | SignalType, Value = unknown>(
+    name: string,
+    signals: readonly Signal[],
+    options: WaitOptions<Value>,
+  ): Promise<FirstOf<Signal, Value> | undefined>;
   /**
    * Returns the oldest unread value that {@link JobHandle.send} has appended to a series, and suspends the job until
    * there is one. This also holds after a deployment has renamed a loop or added a call, and after the reset of a loop.
    */
-  receive<Value = unknown>(series: string, options?: WaitOptions<Value> & { timeout?: undefined }): Promise<Value>;
+  receive<Value = unknown>(
+    series: string | SignalType<unknown, Value>,
+    options?: WaitOptions<Value> & { timeout?: undefined },
+  ): Promise<Value>;
   /** With a timeout, it returns undefined if no value has come in time. Each call has its own timeout. */
-  receive<Value = unknown>(series: string, options: WaitOptions<Value>): Promise<Value | undefined>;
+  receive<Value = unknown>(
+    series: string | SignalType<unknown, Value>,
+    options: WaitOptions<Value>,
+  ): Promise<Value | undefined>;
   /**
    * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves
    * the new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.

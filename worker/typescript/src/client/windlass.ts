@@ -54,7 +54,8 @@ import {
 } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
-import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
+import { listSchedules, type ScheduleStatus, steerSchedule, triggerSchedule } from "./schedules.js";
+import { changeJobs, type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 
 /** The options of `new Windlass(…)`. The client reads the environment variables at its first use. */
 export interface WindlassOptions extends JsonOptions {
@@ -265,7 +266,7 @@ export class Windlass {
       resultSchema: result,
       producer: this.producer,
     };
-    return new JobType(source, defaults);
+    return new JobType(source, defaults, this.declarations);
   }
 
   /**
@@ -516,6 +517,36 @@ export class Windlass {
     return this.producer.members[0].deleteSchedule(exact);
   }
 
+  /** Lists the schedules that the server has stored. It needs a viewer's token. */
+  @withoutOptions(0)
+  async schedules(): Promise<ScheduleStatus[]> {
+    return listSchedules(this.producer.members[0]);
+  }
+
+  /**
+   * Keeps a schedule from firing. It needs an operator's token, and throws an error with the code `not_found` for an
+   * unknown schedule.
+   */
+  @withoutOptions(1)
+  async pauseSchedule(name: string): Promise<void> {
+    await steerSchedule(this.producer.members[0], name, "pause");
+  }
+
+  /** Ends the pause of a schedule, under the conditions of {@link pauseSchedule}. */
+  @withoutOptions(1)
+  async resumeSchedule(name: string): Promise<void> {
+    await steerSchedule(this.producer.members[0], name, "resume");
+  }
+
+  /**
+   * Fires a schedule now, under the conditions of {@link pauseSchedule}, and returns the id of the job, message or
+   * workflow. After {@link Unreachable}, it may or may not have fired.
+   */
+  @withoutOptions(1)
+  async triggerSchedule(name: string): Promise<string> {
+    return triggerSchedule(this.producer.members[0], name);
+  }
+
   /**
    * Declares the concurrency and rate limits of a queue, or of a kind or of groups in it. A starting worker or
    * {@link apply} stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are
@@ -619,9 +650,9 @@ export class Windlass {
   }
 
   /**
-   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it
-   * starts. If the server has tokens, all except subscriptions need an operator's token; call this with such a token
-   * when you deploy.
+   * Stores the declared subscriptions, failure hooks, schedules, limits and retention on the server. A worker does
+   * this when it starts. If the server has tokens, all except subscriptions and failure hooks need an operator's token;
+   * call this with such a token when you deploy.
    *
    * It deletes nothing whose declaration was removed. Unlike a worker, it also
    * removes the other topics of a subscribed queue, lowers a stored retention, replaces an operator's values, and ends
@@ -669,6 +700,32 @@ export class Windlass {
   async count(query: JobQuery = {}): Promise<number> {
     const search = searchOf("count()", query);
     return sum(await Promise.all(this.producer.members.map((member) => member.count(search))));
+  }
+
+  /**
+   * Cancels the jobs that match, waits for the end of that bulk operation, and returns their number. A running job is
+   * asked to stop. It needs an operator's token.
+   *
+   * @throws `TypeError` if the query has no condition.
+   * @throws {@link WindlassError} with the code `not_found` for an unknown queue, or `bulk_failed` if the operation
+   * fails or is cancelled. Its changes stay.
+   * @throws {@link Unreachable} if the server cannot be reached. An operation that has begun continues.
+   */
+  @optionsLast(1)
+  async cancelMany(query: JobQuery): Promise<number> {
+    return changeJobs(this.producer.backends, "cancel", query);
+  }
+
+  /** Like {@link cancelMany}, but retries the jobs. It takes only dead jobs, unless the query names other states. */
+  @optionsLast(1)
+  async retryMany(query: JobQuery): Promise<number> {
+    return changeJobs(this.producer.backends, "retry", query);
+  }
+
+  /** Like {@link cancelMany}, but deletes the jobs. It skips those that are running. */
+  @optionsLast(1)
+  async deleteMany(query: JobQuery): Promise<number> {
+    return changeJobs(this.producer.backends, "delete", query);
   }
 
   /**

@@ -24,15 +24,21 @@ export class WindlassError extends Error {
   readonly code: string;
   /** The HTTP status, or 0 if the error is not a response of the server. */
   readonly status: number;
+  /**
+   * The server's stable name for the cause, which is often the same as `code`. A signal that its job will never read
+   * has the code `conflict` and the reason `ended`, `timed_out` or `cancelled`.
+   */
+  declare readonly reason?: string;
   /** With the codes `idempotency_key_reused` and `own_unique_key`: the job that has the key. */
   declare readonly handle?: JobHandle;
   /** @internal Read it with `classify`, which derives it if it is absent. */
   declare meaning?: Meaning;
 
-  constructor(code: string, message: string, options: { status?: number; cause?: unknown } = {}) {
+  constructor(code: string, message: string, options: { status?: number; reason?: string; cause?: unknown } = {}) {
     super(message, options);
     this.code = code;
     this.status = options.status ?? 0;
+    if (options.reason !== undefined) this.reason = options.reason;
   }
 }
 
@@ -41,8 +47,9 @@ export class WindlassError extends Error {
  * nevertheless, if only the response was lost, so use an `idempotencyKey` if you try again. The client's own retries
  * never create a second job.
  *
- * Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets, and the
- * deletion of a workflow, stream or consumer. They throw this error at once, and may or may not have taken effect.
+ * Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets,
+ * `triggerSchedule`, the start of a change by filter, and the deletion of a job, workflow, stream or consumer. They
+ * throw this error at once, and may or may not have taken effect.
  */
 export class Unreachable extends WindlassError {
   static {
@@ -117,13 +124,37 @@ export class JobFailed extends WindlassError {
   /** `"dead"`, `"cancelled"` or `"expired"`. */
   readonly state: JobState;
   /** The server's explanation, usually the last error. */
-  readonly reason: string;
+  override readonly reason: string;
 
   constructor(id: string, state: JobState, reason: string) {
     super("job_failed", `job ${id} is ${state}${reason && `: ${reason}`}`);
     this.id = id;
     this.state = state;
     this.reason = reason;
+  }
+}
+
+/**
+ * The children of a `runAll` were cancelled, in this run or an earlier one. The code is `batch_failed`. If the handler
+ * does not catch this error, the job is dead, because a retry would get it again.
+ */
+export class ChildFailed extends WindlassError {
+  static {
+    brand(this, "ChildFailed");
+  }
+  override name = "ChildFailed";
+  /** Whether a child is dead, a child or the whole batch was cancelled, or the option `timeout` has passed. */
+  override readonly cause: "dead" | "cancelled" | "deadline";
+  /** With `on: "first_failure"`, the id of the child that has failed first. */
+  readonly jobId: string | undefined;
+  /** The last error of that child, or the server's explanation. */
+  readonly error: string;
+
+  constructor(message: string, { cause, jobId, error }: Pick<ChildFailed, "cause" | "jobId" | "error">) {
+    super("batch_failed", message);
+    this.cause = cause;
+    this.jobId = jobId;
+    this.error = error;
   }
 }
 
@@ -142,7 +173,7 @@ export class WorkflowFailed extends WindlassError {
   /** The state of `node`. */
   readonly state: NodeStatus["state"];
   /** The server's explanation, usually the last error of the node's job. */
-  readonly reason: string;
+  override readonly reason: string;
 
   constructor(workflow: string, node: string, state: NodeStatus["state"], reason: string) {
     super("workflow_failed", `the node ${node} of the workflow ${workflow} is ${state}${reason && `: ${reason}`}`);

@@ -3,7 +3,7 @@
 import { brand } from "./brand.js";
 import { checkKeys, quote } from "./check.js";
 import { type Duration, milliseconds, parseDuration } from "./duration.js";
-import { isError } from "./errors.js";
+import { ChildFailed, isError } from "./errors.js";
 import { tagOf } from "./json.js";
 import { DELAY_MS_MAX } from "./limits.js";
 
@@ -20,6 +20,12 @@ export class Dead extends Error {
   /** The name of the error's class. */
   override name = "Dead";
 }
+
+/**
+ * Returns whether an error makes its job dead at once.
+ * @internal
+ */
+export const isFatal = (error: unknown): boolean => error instanceof Dead || error instanceof ChildFailed;
 
 /**
  * Quotes a name for a command in a message.

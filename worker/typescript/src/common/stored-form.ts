@@ -56,7 +56,7 @@ export function storedForm(
 
 interface Subject {
   kind: string;
-  part: "payload" | "result";
+  part: "payload" | "result" | "signal";
   rules: JsonOptions | undefined;
 }
 

@@ -1,7 +1,9 @@
-// Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
+// Collects the subscriptions, schedules and queue settings of an application as the requests that store them.
 
 import type { BudgetOptions, Rates } from "../client/budget.js";
 import { Draft } from "../client/draft.js";
+import { hookKindOf } from "../client/failure-hooks.js";
+import type { Handler } from "../client/handler.js";
 import { instant } from "../client/options.js";
 import { publishFields } from "../client/outbox.js";
 import { withCallersKey } from "../client/unique-key.js";
@@ -132,18 +134,20 @@ export interface Declaration {
 export class Declarations {
   readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
   readonly #others = new Map<string, Declaration>();
+  /** The kinds that have a failure hook. */
+  readonly #hooked = new Set<string>();
 
   /**
    * Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first
-   * namespace has it.
+   * namespace has it. `more` adds settings of queues.
    */
-  list(isFirstNamespace: boolean): Declaration[] {
+  list(isFirstNamespace: boolean, more: Declaration[] = []): Declaration[] {
     const subscriptions = [...this.#subscriptions].map(([queue, body]) => ({
       name: `the subscription of the queue ${queue}`,
       path: `/subscriptions/${segment(queue)}`,
       body: JSON.stringify(body),
     }));
-    const others = [...this.#others.values()];
+    const others = [...this.#others.values(), ...more];
     const schedules = others.filter(({ checkedBody }) => isFirstNamespace && checkedBody);
     const budgets = others.filter(({ isBudget }) => isBudget);
     // The settings of a queue are stored together, because its groups inherit from each other.
@@ -151,7 +155,7 @@ export class Declarations {
       const settings: Record<string, object> = {};
       for (const { body } of others.filter((other) => other.queue === queue)) {
         for (const [key, value] of Object.entries<object>(JSON.parse(body)))
-          settings[key] = Array.isArray(value) ? [settings[key] ?? [], value].flat() : value;
+          settings[key] = Array.isArray(value) ? [settings[key] ?? [], value].flat() : { ...settings[key], ...value };
       }
       return queueRequest("the settings of ", queue, settings);
     });
@@ -164,6 +168,20 @@ export class Declarations {
     if (known.filter !== filter)
       throw new TypeError(`the subscriptions of the queue ${queue} must have the same filter; use two queues`);
     this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
+  }
+
+  onFailure(queue: string, kinds: string[]): void {
+    for (const kind of kinds) {
+      this.#hooked.add(kind);
+      this.#add(hookRequest(queue, kind));
+    }
+  }
+
+  /** Returns the failure hooks for the queues of a worker, which takes the kinds of its handlers from each of them. */
+  hooksFor(handlers: readonly Handler[], queues: string[]): Declaration[] {
+    return handlers
+      .flatMap(({ source }) => source.hookOf ?? source.kinds.filter((kind) => this.#hooked.has(kind)))
+      .flatMap((kind) => queues.map((queue) => hookRequest(queue, kind)));
   }
 
   has({ name }: Declaration): boolean {
@@ -239,6 +257,10 @@ function queueRequest(subject: string, queue: string, settings: object): Declara
     queue,
     hasLimits: ["limits", "kinds", "groups"].some((key) => key in settings),
   };
+}
+
+function hookRequest(queue: string, kind: string): Declaration {
+  return queueRequest(`the failure hook of the kind ${kind} in `, queue, { on_failure: { [kind]: hookKindOf(kind) } });
 }
 
 /** Returns the request that stores limits. `method` is for error messages. */

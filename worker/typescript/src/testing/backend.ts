@@ -3,11 +3,12 @@
 import type { Backend, EncodedJob, Fields, JobJson, StoredJob } from "../client/backend.js";
 import type { Cost } from "../client/budget.js";
 import type { EventPage, JobEvent, Position } from "../client/events.js";
+import type { EndedJson } from "../client/failure-hooks.js";
 import type { JobState } from "../client/handle.js";
 import type { Unique } from "../client/options.js";
 import type { Query } from "../client/outbox.js";
 import type { OutgoingJob } from "../client/producer.js";
-import type { ListedJson, Search } from "../client/search.js";
+import type { BulkAct, ListedJson, Search } from "../client/search.js";
 import { callsOf, type Messages } from "../client/transaction.js";
 import { uniqueKey } from "../client/unique-key.js";
 import { canonicalJson, copyOf, milliseconds, PAYLOAD_DIGEST_HEADER, sleep } from "../common.js";
@@ -15,13 +16,21 @@ import type { ScheduleJson } from "../declarations/pruning.js";
 import type { StepBackend, StepJson } from "../worker/steps/step-backend.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Recorded } from "./fake.js";
+import { failJob } from "./hooks.js";
 import { MemoryOutput } from "./output.js";
-import { cancelJob, conflict, decode, MemorySteps, notFound, staleLease } from "./steps.js";
+import { cancelJob, conflict, decode, MemorySteps, notFound, receiptOf, staleLease } from "./steps.js";
 import { MemoryWorkflows } from "./workflows.js";
 
 const WAITING: JobState[] = ["ready", "scheduled"];
 const AT_REST: JobState[] = [...WAITING, "dead"];
 const UNFINISHED: JobState[] = [...AT_REST, "running"];
+
+/** The states of the jobs that each bulk operation changes. */
+const BULK_STATES: Record<BulkAct, JobState[]> = {
+  cancel: [...WAITING, "running"],
+  retry: ["dead", "cancelled", "expired", "scheduled"],
+  delete: [...AT_REST, "succeeded", "cancelled", "expired"],
+};
 
 const FOLLOW_POLL_MS = 5;
 
@@ -36,6 +45,10 @@ export interface Entry {
   /** A purged job is still recorded, but can no longer be found or run. */
   isPurged?: boolean;
   isTerminated?: boolean;
+  /** Whether the job was terminated or already dead, so that its cancellation starts no failure hook. */
+  skipsHook?: boolean;
+  /** The ends for which no failure hook has been enqueued. */
+  ends?: EndedJson[];
   steps?: MemorySteps;
   output: MemoryOutput;
   /** The header `windlass-workflow`. */
@@ -53,6 +66,8 @@ export class MemoryBackend implements Backend {
   readonly entries = new Map<string, Entry>();
   readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
   readonly pausedQueues = new Set<string>();
+  /** The signals that were sent by a unique key. */
+  readonly receipts = new Set<string>();
   /** The id of a draw is its index. */
   readonly costs: Cost[] = [];
   /** The time of sleeps and waits, in milliseconds. */
@@ -95,10 +110,8 @@ export class MemoryBackend implements Backend {
   expireIfDue(entry: Entry): void {
     if (!WAITING.includes(entry.job.state) || entry.expiry > this.now) return;
     entry.expiry = Infinity;
-    Object.assign(entry.job, {
-      state: entry.membership || (entry.steps && entry.recorded.keepExpiry) ? "dead" : "expired",
-      reason: "the job expired before it started",
-    });
+    const isDead = entry.membership || (entry.steps && entry.recorded.keepExpiry);
+    failJob(entry, isDead ? "dead" : "expired", "the job expired before it started");
   }
 
   member(id: string): Entry {
@@ -118,6 +131,7 @@ export class MemoryBackend implements Backend {
       wait: async (...args) => steps.wait(...args),
       check: async (...args) => steps.check(...args),
       wake: async (name) => steps.wakeForLateCall(name),
+      cancelChildren: async (step) => this.workflows.abandonChildren(entry.recorded.id, step),
       draw: async (_step, _number, cost) => ({ draw: String(this.costs.push(cost) - 1) }),
       correct: async (draw, used) => {
         const { budget, amounts } = this.costs[Number(draw)];
@@ -134,11 +148,28 @@ export class MemoryBackend implements Backend {
   }
 
   async signal(id: string, _: unknown, signal: Signal): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).signal(signal);
+    return this.#deliver(id, signal, false);
   }
 
   async send(id: string, _: unknown, signal: Signal): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).send(signal);
+    return this.#deliver(id, signal, true);
+  }
+
+  async signalHolder(job: Fields, signal: Signal, append: boolean): Promise<{ duplicate: boolean }> {
+    const receipt = `${job.fields.queue} ${await uniqueKey(job)} ${receiptOf(signal, append)}`;
+    const id = await this.find(job);
+    if (this.receipts.has(receipt)) return { duplicate: true };
+    if (id === undefined) throw notFound("no job holds this unique key");
+    const sent = this.#deliver(id, signal, append);
+    this.receipts.add(receipt);
+    return sent;
+  }
+
+  #deliver(id: string, signal: Signal, isSeries: boolean): { duplicate: boolean } {
+    const { job, steps } = this.#entry(id);
+    if (UNFINISHED.includes(job.state)) return this.#stepsIn(id, UNFINISHED)[isSeries ? "send" : "signal"](signal);
+    if (steps?.hasTaken(signal, isSeries)) return { duplicate: true };
+    throw conflict(`job ${id} is ${job.state}`, job.state === "cancelled" ? "cancelled" : "ended");
   }
 
   async steps(id: string): Promise<StepJson[]> {
@@ -183,8 +214,11 @@ export class MemoryBackend implements Backend {
   }
 
   async get(id: string): Promise<JobJson> {
-    const { job, recorded } = this.#entry(id);
-    return { ...job, payload: copyOf(recorded.payload), group: recorded.group ?? null };
+    const { job, recorded, steps } = this.#entry(id);
+    const waiting_for = steps
+      ?.waitingFor()
+      .map((wait) => (wait.type === "signal" && this.workflows.waitOf(id, wait.name)) || wait);
+    return { ...job, payload: copyOf(recorded.payload), group: recorded.group || null, waiting_for };
   }
 
   async events({ id, queue, offset, seen }: Position): Promise<EventPage> {
@@ -240,6 +274,24 @@ export class MemoryBackend implements Backend {
     this.workflows.updateAll();
   }
 
+  async delete(id: string): Promise<void> {
+    this.#entry(id, BULK_STATES.delete).isPurged = true;
+    this.workflows.updateAll();
+  }
+
+  async bulk(act: BulkAct, search: Search): Promise<number> {
+    const wanted = search.states ?? (act === "retry" ? ["dead"] : BULK_STATES[act]);
+    const { jobs } = await this.list({ ...search, states: BULK_STATES[act].filter((state) => wanted.includes(state)) });
+    let count = 0;
+    for (const { id, state } of jobs) {
+      // The change of a parent may already have changed its children.
+      if (this.member(id).job.state !== state) continue;
+      await (act === "retry" ? this.retry(id, undefined, false) : this[act](id));
+      count++;
+    }
+    return count;
+  }
+
   async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
     const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
     Object.assign(
@@ -252,9 +304,11 @@ export class MemoryBackend implements Backend {
   }
 
   async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
-    const { job, steps, membership } = this.#entry(id, [...AT_REST, "cancelled", "expired"]);
+    const entry = this.#entry(id, [...AT_REST, "cancelled", "expired"]);
+    const { job, steps, membership } = entry;
     if (job.state === "cancelled" && (steps || membership))
       throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
+    if (job.state === "cancelled") entry.skipsHook = false;
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
   }
 
@@ -287,7 +341,7 @@ export class MemoryBackend implements Backend {
     const jobs = [...this.entries.values()].flatMap(({ recorded, job, isPurged, enqueuedAt }) => {
       if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
       if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
-      const { id, payload, tags, priority = 0, maxAttempts = 20, group = null } = recorded;
+      const { id, payload, tags, priority = 0, maxAttempts = 20, group } = recorded;
       return [
         {
           ...job,
@@ -297,7 +351,7 @@ export class MemoryBackend implements Backend {
           tags,
           priority,
           max_attempts: maxAttempts,
-          group,
+          group: group || null,
           enqueued_at: enqueuedAt,
         },
       ];
@@ -327,6 +381,10 @@ export class MemoryBackend implements Backend {
 
   async callErasures(): Promise<never> {
     throw needsServer("an erasure needs");
+  }
+
+  async callSchedules(): Promise<never> {
+    throw needsServer("stored schedules need");
   }
 
   async backup(): Promise<never> {

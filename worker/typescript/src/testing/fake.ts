@@ -4,6 +4,7 @@
 
 import type { Cost } from "../client/budget.js";
 import { redirect } from "../client/backend.js";
+import { ENDED_HEADER } from "../client/failure-hooks.js";
 import { type Handler, runsAlone } from "../client/handler.js";
 import type { JobType } from "../client/job-type.js";
 import type { OutgoingJob } from "../client/producer.js";
@@ -24,6 +25,7 @@ import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
 import { LATE_CALLS_HEADER, ON_CANCEL_HEADER, ORDER_HEADER } from "../worker/steps/step-backend.js";
 import { type Entry, MemoryBackend } from "./backend.js";
+import { failJob, startHooks } from "./hooks.js";
 import { decode } from "./steps.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
@@ -42,13 +44,15 @@ export interface Recorded extends OutgoingJob {
  *   `idempotencyKey` records no second job. A rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It keeps output and progress. `follow()` throws after the last event of a waiting job, unless a job is running.
- * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
+ * - It supports `find`, `byKey`, `update`, `retry`, `delete`, `purge` and `pause`. It supports `list`, `count`,
+ *   `cancelMany`, `retryMany` and `deleteMany` without a filter.
+ * - It enqueues a failure hook when `runAll` gets its handler, also for a job that has ended earlier.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
  * - Every budget has room. `costs` lists what the steps have drawn.
  * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel`
  *   unless the handler has called `onCancel`. Test these with `startServer`.
  * - It also records a job whose unique key is held. `find` returns the newest such job, and ignores `for`.
- * - Streams, backups, filters and `work` throw an error. `result()` throws if its job is still waiting.
+ * - Streams, backups, filters, stored schedules and `work` throw an error. So does `result()` of a waiting job.
  */
 export class Fake {
   readonly #backend = new MemoryBackend();
@@ -84,12 +88,13 @@ export class Fake {
    * other kinds and suspended jobs keep waiting. It ignores `isolate`, and throws after 100,000 jobs.
    *
    * Rejects with the first error of a handler, even a `Snooze`, and that job is then dead. Call it again to run the
-   * nodes behind `end` and `death` edges.
+   * failure hooks, and the nodes behind `end` and `death` edges.
    */
   @withoutOptions(1)
   async runAll(handlers: readonly Handler[]): Promise<void> {
     checkHandlers(handlers);
     const router = new Router(handlers);
+    const hooked = new Set(handlers.flatMap(({ source }) => source.hookOf ?? []));
     const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
       queue !== undefined && !isPurged && job.state === "ready" && !this.#backend.pausedQueues.has(queue)
         ? router.find(queue, kind)
@@ -98,6 +103,7 @@ export class Fake {
     for (let count = 0, before = -1; count > before;) {
       before = count;
       this.#backend.workflows.updateAll();
+      if (hooked.size > 0) startHooks(this.#backend, hooked);
       // The iterator of a map also visits the entries that are added meanwhile.
       for (const entry of this.#backend.entries.values()) {
         const handler = handlerOf(entry);
@@ -153,6 +159,7 @@ export class Fake {
     this.#backend.entries.clear();
     this.#backend.workflows.clear();
     this.#backend.pausedQueues.clear();
+    this.#backend.receipts.clear();
   }
 
   /** Calls {@link restore} at the end of a `using` block. */
@@ -169,12 +176,13 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
   const jobs = new Map(entries.map((entry) => [start(backend, entry), entry]));
   const errors: unknown[] = [];
   await attempt(handler, [...jobs.keys()], (running, outcome) => {
-    const { job, steps, output } = jobs.get(running) as Entry;
+    const entry = jobs.get(running) as Entry;
+    const { job, steps, output } = entry;
     if (running.isSuspended) return;
     if (!outcome.ok && steps?.wakeIfCancelled()) return;
     if (outcome.ok) output.close();
     if (outcome.ok && steps?.onCancel === "woken") {
-      Object.assign(job, { state: "cancelled", reason: "" });
+      failJob(entry, "cancelled", "");
     } else if (outcome.ok) {
       const { json = "null", note = "" } = outcome.stored ?? {};
       Object.assign(job, { state: "succeeded", result: decode(wellFormedJson(json)), reason: note });
@@ -182,7 +190,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
       // The fake imitates no snoozes, so a test gets the handler's own error.
       const error = outcome.error instanceof NoRoom ? outcome.error.cause : outcome.error;
       errors.push(error);
-      Object.assign(job, { state: "dead", reason: messageOf(error) });
+      failJob(entry, "dead", messageOf(error));
     }
   });
   if (errors.length === 0) return;
@@ -198,12 +206,14 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   job.attempt += 1;
   entry.output.startRun(!!steps, steps?.onCancel === "woken");
   const own = Object.entries(recorded.headers).filter(
-    ([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER, LIVE_LOG_HEADER].includes(name),
+    ([name]) =>
+      !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER, LIVE_LOG_HEADER, ENDED_HEADER].includes(name),
   );
   const headers = {
     ...Object.fromEntries(own),
     ...(group && { "windlass-group": group }),
     ...(recorded.liveLog && { [LIVE_LOG_HEADER]: "1" }),
+    ...(job.ended && { [ENDED_HEADER]: JSON.stringify(job.ended) }),
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
     ...(steps && job.last_progress && { "windlass-progress": "" }),

@@ -64,7 +64,8 @@ export class TestServer {
    * Runs jobs until none is ready, by default one at a time. As in production, an error of a handler is logged and
    * fails the attempt. It does not wait for jobs that a rate limit holds back, and ignores `isolate`.
    *
-   * It stores no declarations, so call `jobs.apply()` first if the test needs subscriptions, limits or budgets.
+   * It declares only the failure hooks of the handlers. Call `jobs.apply()` first if the test needs subscriptions,
+   * limits or budgets, or the hook of a job that ends before this call.
    */
   async runAll(
     handlers: readonly Handler[],

@@ -1,11 +1,14 @@
 // The steps, waits and signals of the fake's jobs.
 
 import type { JobJson } from "../client/backend.js";
+import { GENERATED_KEY_PREFIX } from "../client/signals.js";
+import type { WaitingJson } from "../client/waiting.js";
 import { parseValue, WindlassError, withMember } from "../common.js";
-import { loopIn } from "../worker/steps/records.js";
+import { failureIn, loopIn } from "../worker/steps/records.js";
 import { type SaveOptions, type StepJson, type WaitJson } from "../worker/steps/step-backend.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Entry } from "./backend.js";
+import { failJob } from "./hooks.js";
 
 /** The fake's time stands still, so each write is this much later than the one before. */
 const WRITE_MS = 2 ** -12;
@@ -26,7 +29,8 @@ interface Step {
   taken?: string;
 }
 
-export const conflict = (message: string): WindlassError => new WindlassError("conflict", message, { status: 409 });
+export const conflict = (message: string, reason = "conflict"): WindlassError =>
+  new WindlassError("conflict", message, { status: 409, reason });
 
 /** Keeps large integers, as a response of the server does. */
 export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
@@ -46,9 +50,16 @@ export const staleLease = (): WindlassError =>
 export function cancelJob(member: Entry, mayCompensate: boolean): void {
   const { job, steps } = member;
   if (!mayCompensate) member.isTerminated = true;
+  if (!mayCompensate || job.state === "dead") member.skipsHook = true;
   if (mayCompensate && steps?.onCancel) steps.requestCancel();
-  else if (job.state !== "running") job.state = "cancelled";
+  else if (job.state !== "running") failJob(member, "cancelled", job.reason);
 }
+
+/** Identifies a signal by its idempotency key. */
+export const receiptOf = ({ name, key }: Signal, isSeries: boolean): string => JSON.stringify([isSeries, name, key]);
+
+/** Identifies a single signal by its value, which the server does after the end of its job. */
+const valueReceiptOf = ({ name, json, turn }: Signal): string => JSON.stringify([name, turn, json]);
 
 /** The steps of one job.  */
 export class MemorySteps {
@@ -68,12 +79,11 @@ export class MemorySteps {
   readonly #saved = new Map<string, Step>();
   /** The waits and signals. The signals are in the order of their arrival. */
   readonly #waits = new Map<string, Step>();
-  /** The names of signals and series, each with an idempotency key. */
   readonly #receipts = new Set<string>();
   /** The highest number that each series has used. */
   readonly #counts = new Map<string, number>();
   /** The waits at which the job is suspended. */
-  #awaited: string[] = [];
+  #awaited: WaitJson[] = [];
   #writtenAt = 0;
 
   constructor(job: JobJson, clock: { now: number }) {
@@ -126,14 +136,35 @@ export class MemorySteps {
     if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
     const { ended } = this.check(waits, notBefore);
     if (ended.length > 0) return ended;
-    this.#awaited = waits.map(({ name }) => name);
-    const reason = `waits for ${waits.flatMap(({ name, signals }) => signals ?? name).join(" or ")}`;
+    this.#awaited = waits;
+    const subjectOf = ({ name, signals, step }: WaitJson): string | string[] =>
+      step === undefined ? (signals ?? name) : `the next try of ${step} (${this.#failureOf(step).error})`;
+    const reason = `waits for ${waits.flatMap(subjectOf).join(" or ")}`;
     Object.assign(this.#job, { state: "scheduled", attempt: keepsAttempts ? this.#job.attempt - 1 : 0, reason });
     return [];
   }
 
-  signal({ name, json, key, turn }: Signal): { duplicate: boolean } {
-    const receipt = `signal ${name} ${key}`;
+  /** Returns the waits at which the job is suspended, with those for children as signals. */
+  waitingFor(): WaitingJson[] {
+    return (this.#job.state === "scheduled" ? this.#awaited : []).map(({ name, type, step = "", signals }) => {
+      const deadline = this.#waits.get(name)?.deadline ?? Infinity;
+      const limit = deadline === Infinity ? {} : { until: Date.now() + deadline };
+      if (type === "sleep") return { type, name, ...limit };
+      if (type === undefined) return { type: "signal", name, ...(signals && { signals }), ...limit };
+      return { type, name: step, signal: name, ...this.#failureOf(step), ...limit };
+    });
+  }
+
+  /** Returns whether a signal for a job that has ended repeats an earlier one. */
+  hasTaken(signal: Signal, isSeries: boolean): boolean {
+    const isByValue = !isSeries && signal.key?.startsWith(GENERATED_KEY_PREFIX);
+    return this.#receipts.has(isByValue ? valueReceiptOf(signal) : receiptOf(signal, isSeries));
+  }
+
+  /** Only the signals that the fake sends itself have no idempotency key. */
+  signal(signal: Signal): { duplicate: boolean } {
+    const { name, json, key, turn } = signal;
+    const receipt = receiptOf(signal, false);
     if (key && this.#receipts.has(receipt)) return { duplicate: true };
     for (const part of turn?.split(/(?<=:\d+)@/) ?? []) {
       const [loop, number] = part.split(/:(?=\d+$)/);
@@ -142,8 +173,10 @@ export class MemorySteps {
         throw conflict("the signal is for another turn of its loop");
     }
     const own = this.#waits.get(name);
-    if (own && this.#endOf(own)?.state === "timed_out") throw conflict(`the wait for ${name} has timed out`);
-    this.#receipts.add(receipt);
+    if (own && this.#endOf(own)?.state === "timed_out")
+      throw conflict(`the wait for ${name} has timed out`, "timed_out");
+    if (key && own?.state !== "signalled") this.#checkNotInterrupted(name);
+    this.#receipts.add(receipt).add(valueReceiptOf(signal));
     if (own?.state === "signalled") return { duplicate: true };
     const at = this.#stamp();
     this.#waits.delete(name);
@@ -152,10 +185,12 @@ export class MemorySteps {
     return { duplicate: false };
   }
 
-  send({ name: series, json, key }: Signal): { duplicate: boolean } {
-    const receipt = `series ${series} ${key}`;
+  send(signal: Signal): { duplicate: boolean } {
+    const { name: series, json } = signal;
+    const receipt = receiptOf(signal, true);
     if (this.#receipts.has(receipt)) return { duplicate: true };
-    if (this.#isClosed(series)) throw conflict("the job has closed this series");
+    if (this.#isClosed(series)) throw conflict("the job has closed this series", "ended");
+    this.#checkNotInterrupted(`${series}#${this.#countOf(series) + 1}`);
     this.#receipts.add(receipt);
     // A single signal may already have the next name.
     do this.#counts.set(series, this.#countOf(series) + 1);
@@ -179,10 +214,10 @@ export class MemorySteps {
   /** A job that waits for an earlier signal of a series than the `arrived` one finds its position when it runs. */
   wakeIfDue(arrived = ""): void {
     if (this.#job.state !== "scheduled") return;
-    this.wokenBy = this.#awaited.find((name) => {
+    this.wokenBy = this.#awaited.find(({ name }) => {
       const wait = this.#waits.get(name);
       return !wait || this.#endOf(wait) || wait.signals?.some((signal) => precedes(signal, arrived));
-    });
+    })?.name;
     if (this.wokenBy) this.#makeReady();
   }
 
@@ -230,6 +265,21 @@ export class MemorySteps {
       return { ...wait, state: "timed_out", at: this.#writtenAt };
   }
 
+  #failureOf(step: string): { failures: number; error: string } {
+    const { failures = 0, error = "" } = failureIn(this.#saved.get(step)?.json) ?? {};
+    return { failures, error };
+  }
+
+  /** Refuses a signal for a wait that a cancellation has interrupted, unless the compensation waits for it too. */
+  #checkNotInterrupted(signal: string): void {
+    if (!this.isCancelRequested) return;
+    const takes = (name: string, signals?: string[]): boolean => name === signal || !!signals?.includes(signal);
+    if (this.#job.state === "scheduled" && this.#awaited.some(({ name, signals }) => takes(name, signals))) return;
+    for (const [name, { state, signals, at }] of this.#waits)
+      if (state === "suspended" && at <= (this.cancelledAt ?? Infinity) && takes(name, signals))
+        throw conflict("the job was cancelled, and no longer waits for this signal", "cancelled");
+  }
+
   get #mustWake(): boolean {
     return this.isCancelRequested && this.onCancel === "wake";
   }
@@ -271,4 +321,5 @@ function endedBy(signal: string, json: string, at: number): Step {
   return { state: "signalled", json: withMember({ signal }, "value", json), at, taken: signal };
 }
 
-export const notFound = (message: string): WindlassError => new WindlassError("not_found", message, { status: 404 });
+export const notFound = (message: string): WindlassError =>
+  new WindlassError("not_found", message, { status: 404, reason: "not_found" });

@@ -1,5 +1,6 @@
 // The fake's workflows. It derives the states of the nodes from those of their jobs whenever they are needed.
 
+import type { WaitingJson } from "../client/waiting.js";
 import { copyOf, stringifyExactly, timeOrderedId, WindlassError } from "../common.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type {
@@ -46,6 +47,8 @@ interface Flow {
   deadline: number;
   /** Set once the workflow has been cancelled. */
   failure?: WorkflowFailure;
+  /** The child whose end has cancelled the workflow, if the parent waits for the first failure. */
+  failedJob?: string;
   isTerminated?: boolean;
   /** Whether only dead jobs were left while the parent was waiting. They can be retried after its end. */
   isDetached?: boolean;
@@ -176,6 +179,32 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#remove(flow);
   }
 
+  /** Cancels the children that a running job has started for this wait, unless they have ended. */
+  abandonChildren(job: string, wait: string): void {
+    const flow = this.#flows.get(`${job}/${wait}`);
+    if (!flow || flow.hasSignalled) return;
+    flow.failure ??= CANCELLED;
+    flow.endsDead = true;
+    this.updateAll();
+  }
+
+  /** Describes the wait of a job, if it is for children. */
+  waitOf(job: string, name: string): WaitingJson | undefined {
+    const flow = this.#flows.get(`${job}/${name}`);
+    if (!flow) return undefined;
+    const [node] = flow.sorted;
+    const { total, succeeded, dead, cancelled } = countsOf(node);
+    return {
+      type: "children",
+      name,
+      workflow: flow.id,
+      pending: total - succeeded - dead - cancelled,
+      dead,
+      reason: view(node).reason,
+      ...(flow.deadline < Infinity && { until: Date.now() + flow.deadline }),
+    };
+  }
+
   async signal(workflow: string, node: string, signal: Signal): Promise<{ duplicate: boolean }> {
     this.#current(workflow);
     const { spec, state, members, signals } = this.#node(workflow, node);
@@ -289,7 +318,10 @@ export class MemoryWorkflows implements WorkflowBackend {
   #enqueue(flow: Flow, node: Node, job: NodeJob): void {
     const membership = `${flow.id}/${[...flow.nodes.values()].indexOf(node)}/${node.members.length}`;
     const id = timeOrderedId();
-    node.members.push(this.#jobs.record({ ...job, id }, membership));
+    const entry = this.#jobs.record({ ...job, id }, membership);
+    const group = flow.parent && this.#jobs.member(flow.parent.job).recorded.group;
+    if (group) entry.recorded.group ??= group;
+    node.members.push(entry);
     for (const signal of node.signals.values()) void this.#jobs.signal(id, undefined, signal);
   }
 
@@ -299,7 +331,11 @@ export class MemoryWorkflows implements WorkflowBackend {
     const isParentWoken = parent?.steps?.onCancel === "woken" && !flow.isOfCompensation;
     if (hasParentEnded || isParentWoken) this.#followParent(flow, parent as Entry, isParentWoken);
     this.#updateNodes(flow);
-    if (!flow.failure && (flow.failure = this.#failureOf(flow))) this.#updateNodes(flow);
+    if (!flow.failure && (flow.failure = this.#firstFailureOf(flow) ?? this.#failureOf(flow))) {
+      // The parent goes on without its children, so none may be retried.
+      if (flow.parent) flow.endsDead = true;
+      this.#updateNodes(flow);
+    }
     if (flow.failureNode) this.#updateFailureNode(flow, flow.failureNode);
     if (flow.parent && flow.isEndAwaited && !hasParentEnded && !this.#canRun(flow)) {
       flow.isEndAwaited = false;
@@ -332,6 +368,16 @@ export class MemoryWorkflows implements WorkflowBackend {
       }
       deriveState(node);
     }
+  }
+
+  /** Notes and returns the first failure of a child, if the parent waits for that. */
+  #firstFailureOf(flow: Flow): WorkflowFailure | undefined {
+    if (flow.parent?.on !== "first_failure") return undefined;
+    const child = flow.sorted[0].members.find((member) => ["dead", "cancelled"].includes(stateOf(member)));
+    if (!child) return undefined;
+    flow.failedJob = child.recorded.id;
+    if (stateOf(child) === "dead") return { cause: "dead", node: null, error: child.job.reason };
+    return { cause: "cancelled", node: null, error: "the job was cancelled or deleted, or has expired" };
   }
 
   /** Returns the reason to cancel the workflow now, if there is one. */
@@ -382,12 +428,14 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   #signalParent(flow: Flow, { job, step, node: name, on, digest }: NonNullable<Flow["parent"]>): void {
     const node = flow.nodes.get(name) as Node;
-    const verdict = flow.failure ? "cancelled" : EDGE_RULES[on][node.state];
-    if (verdict === undefined) return;
+    const edge = on === "first_failure" ? "success" : on;
+    const verdict = flow.failure ? "cancelled" : EDGE_RULES[edge][node.state];
+    if (verdict === undefined || (flow.failure && flow.endsDead && this.#canRun(flow))) return;
     flow.hasSignalled = true;
-    let json = JSON.stringify({ error: `the batch was ${verdict}` });
+    const { cause = "cancelled", error = `the batch was ${verdict}` } = flow.failure ?? {};
+    let json = JSON.stringify({ cause, job: flow.failedJob ?? null, error });
     try {
-      if (verdict === "go") json = encodeInput({ result: inputFrom(node, on), digest });
+      if (verdict === "go") json = encodeInput({ result: inputFrom(node, edge), digest });
     } catch (error) {
       if (!(error instanceof UnusableInput)) throw error;
       json = JSON.stringify({ error: error.message });

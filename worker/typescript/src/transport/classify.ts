@@ -65,7 +65,7 @@ export function responseError(url: string, { status, text }: Reply): WindlassErr
     if (code === "queue_full") return new QueueFull(detail, limit);
     if (typeof code === "string" && typeof detail === "string") {
       // An unknown route must not be taken for a missing job.
-      const error = new WindlassError(reason === "unknown_route" ? "unsupported" : code, detail, { status });
+      const error = new WindlassError(reason === "unknown_route" ? "unsupported" : code, detail, { status, reason });
       error.meaning = { reason, effect, retry };
       return error;
     }

@@ -1,10 +1,11 @@
 // Runs a handler, and determines the outcome of each job.
 
 import type { Handler } from "../client/handler.js";
-import { Dead, errorIn, isObject, received, Retry, Snooze, validate } from "../common.js";
+import { Dead, errorIn, isFatal, isObject, received, Retry, SchemaError, Snooze, validate } from "../common.js";
 import { runAs } from "./blocking.js";
 import { CallContext } from "./call-context.js";
 import { causesOf } from "./causes.js";
+import { addAdvice } from "./describe.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { outcomeWith, type StoredResult } from "./results.js";
@@ -27,7 +28,7 @@ export async function attempt(
   report: (job: RunningJob, outcome: Outcome) => void,
   owner?: Dispatcher,
 ): Promise<void> {
-  const { payloadSchema, resultSchema, producer } = handler.source;
+  const { payloadSchema, resultSchema, producer, hookOf } = handler.source;
   if (all.length === 0) return;
   const telemetry = Telemetry.of(handler, all);
   const end = (job: RunningJob, own: Outcome): void => {
@@ -46,6 +47,8 @@ export async function attempt(
       jobs.push(job);
       payloads.push(payload);
     } catch (error) {
+      if (hookOf && error instanceof SchemaError)
+        addAdvice(error, "to run the hook with such a payload, give onFailure() the option { validate: false }");
       end(job, afterStop(job, { ok: false, error }));
     }
   }
@@ -98,7 +101,7 @@ export async function attempt(
  * checked, because a handler of many jobs may use the signal `stopping` of any of them.
  */
 function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
-  if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
+  if (!isFailure(outcome) || isFatal(outcome.error) || outcome.error instanceof Retry) return false;
   return jobs.some((job) => job.isCausedByStopping(outcome.error));
 }
 
@@ -131,7 +134,7 @@ function afterStop(job: RunningJob, outcome: Outcome): Outcome {
   if (!(reason instanceof Cancelled || reason instanceof LeaseLost)) return stopped;
   // A handler that can notice the stop may have returned with only a part of its work done.
   if (outcome.ok) return job.canNoticeStop ? stopped : outcome;
-  const isChosen = outcome.error instanceof Snooze || outcome.error instanceof Dead;
+  const isChosen = outcome.error instanceof Snooze || isFatal(outcome.error);
   return reason instanceof Interrupted && !isChosen ? stopped : outcome;
 }
 

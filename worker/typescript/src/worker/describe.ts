@@ -48,3 +48,10 @@ export function summarise(thrown: unknown): string {
     : describe(thrown);
   return text.slice(0, SUMMARY_LENGTH_MAX).toWellFormed();
 }
+
+/** Appends advice to an error's message. The job's history shows the stack, which has a copy of the message. */
+export function addAdvice(error: Error, advice: string): void {
+  const { message, stack = "" } = error;
+  error.message += `; ${advice}`;
+  error.stack = stack.replace(message, () => error.message);
+}

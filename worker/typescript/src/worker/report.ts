@@ -1,6 +1,6 @@
 // Converts the outcome of a job to its report, and logs a failure.
 
-import { Dead, type Log, messageOf, Retry, Snooze, Throttle } from "../common.js";
+import { isFatal, type Log, messageOf, Retry, Snooze, Throttle } from "../common.js";
 import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
 import { describe, summarise } from "./describe.js";
@@ -65,10 +65,10 @@ export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: str
     return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
   }
   const text = note ? `${describe(error)}\n${note}` : describe(error);
-  log("error", `${subject} ${fate(job, "failed", error instanceof Dead || isLast(job))}: ${text}`);
+  log("error", `${subject} ${fate(job, "failed", isFatal(error) || isLast(job))}: ${text}`);
   return fail(
     text,
-    error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {},
+    isFatal(error) ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {},
   );
 }
 

@@ -1,6 +1,7 @@
 // A job from its delivery until its outcome is known.
 
 import type { UsedAmounts } from "../client/budget.js";
+import { ENDED_HEADER, type EndedJob, endedOf } from "../client/failure-hooks.js";
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
 import {
@@ -144,7 +145,7 @@ export class RunningJob implements JobContext {
     this.attempt = delivery.attempt;
     this.maxAttempts = delivery.max_attempts;
     this.enqueuedAt = new Date(delivery.enqueued_at);
-    this.group = delivery.headers["windlass-group"];
+    this.group = delivery.headers["windlass-group"] || undefined;
     this.subject = delivery.headers["windlass-subject"] || undefined;
     this.tags = delivery.tags;
     this.headers = delivery.headers;
@@ -220,6 +221,10 @@ export class RunningJob implements JobContext {
 
   get throttles(): number {
     return Number(this.headers["windlass-throttles"] ?? 0);
+  }
+
+  get ended(): EndedJob | undefined {
+    return ENDED_HEADER in this.headers ? endedOf(JSON.parse(this.headers[ENDED_HEADER])) : undefined;
   }
 
   /** Notes that a new step has restored the job's attempts. */

@@ -4,6 +4,7 @@
 // or record, for each step, wait and signal of a job. A wait is open until a signal or its timeout ends it.
 // In a job with a stored order, steps and waits return in the order of the times of their entries.
 
+import { partsOf } from "../client/signals.js";
 import { noOptions } from "../common.js";
 import { addToBatch, runAll } from "./steps/children.js";
 import { onCancel } from "./steps/compensation.js";
@@ -44,11 +45,16 @@ export const STEP_METHODS = {
   waitForFirst: [waitForFirst, 3],
 } satisfies Record<string, Method>;
 
+/** These methods take a signal from `defineSignal` in place of a name. */
+const SIGNAL_METHODS = ["waitFor", "receive", "closeSeries"];
+
 export type StepMethod = keyof typeof STEP_METHODS;
 
 export function callMethod(run: StepRun, method: StepMethod, args: never[]): Promise<unknown> {
   const [perform, parameters, options]: Method = STEP_METHODS[method];
   noOptions(`${method}()`, args[parameters], options);
   const rest = method === "addToBatch" || method === "onCancel" ? args : args.slice(1);
-  return run.begin(method, args[0], (operation) => perform(run, operation, ...rest));
+  if (!SIGNAL_METHODS.includes(method)) return run.begin(method, args[0], (call) => perform(run, call, ...rest));
+  const { name, schema } = partsOf(args[0]);
+  return run.begin(method, name, (call) => perform(run, Object.assign(call, { schema }), ...rest));
 }

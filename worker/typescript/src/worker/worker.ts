@@ -83,6 +83,7 @@ export class Worker {
   readonly #windlass: Windlass;
   readonly #settings: Settings;
   readonly #router: Router;
+  readonly #hooks: Declaration[];
   readonly #lanes: Lane[];
   readonly #log: Log;
   readonly #stopping = new AbortController();
@@ -109,6 +110,7 @@ export class Worker {
     this.#windlass = windlass;
     this.#settings = settings;
     this.#router = new Router(handlers);
+    this.#hooks = windlass.declarations.hooksFor(handlers, settings.fetch.queues);
     this.#log = windlass.producer.log;
     const lane = (own: readonly Handler[], many?: ManyLimits): Lane => {
       const kinds = [...new Set(own.flatMap(({ source }) => source.kinds))].sort();
@@ -277,7 +279,7 @@ export class Worker {
       return isAway;
     };
     const { producer, declarations } = this.#windlass;
-    const all = declarations.list(namespace === 0);
+    const all = declarations.list(namespace === 0, this.#hooks);
     const limitedBy = ({ queue, hasLimits, isBudget }: Declaration): string[] =>
       this.#settings.fetch.queues.filter((served) => isBudget || (hasLimits && served === queue));
     const unstored = new Set(all.filter((declaration) => limitedBy(declaration).length > 0));

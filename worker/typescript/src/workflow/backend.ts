@@ -28,7 +28,7 @@ export interface Parent {
   lease: string;
   step: string;
   node: string;
-  on: EdgeKind;
+  on: EdgeKind | "first_failure";
   /** A hash of the children. A repeated start with another one is a conflict. */
   digest?: string;
 }

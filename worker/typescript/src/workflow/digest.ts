@@ -5,17 +5,19 @@
 
 import { createHash, type Hash } from "node:crypto";
 import type { Draft } from "../client/draft.js";
+import { type MergedOptions, SUBJECT_HEADER } from "../client/options.js";
 import { isObject, parseValue } from "../common.js";
 
-/** With the pairs for the number, the kinds and the queues, a digest then stays within the server's 1,024 bytes. */
+/** With the other pairs, a digest then stays within the server's 2,048 bytes. */
 const PATHS_MAX = 61;
+const OPTIONS_MAX = 63;
 const NAME_DIGITS = 6;
 const VALUE_DIGITS = 8;
 
 /** The salt keeps the digests of different languages from being compared, because they encode payloads differently. */
 const newHash = (): Hash => createHash("sha256").update("ts");
 
-/** Returns pairs for the number of jobs, their kinds, queues and groups, and each path to a scalar in the payloads. */
+/** Returns pairs for the number of jobs, their kinds and options, and each path to a scalar in the payloads. */
 export function digestOf(drafts: readonly Draft[]): string {
   const kinds = drafts.map(({ kind }) => kind);
   const ranks = new Map([...new Set(kinds)].map((kind, rank) => [kind, rank]));
@@ -33,7 +35,10 @@ export function digestOf(drafts: readonly Draft[]): string {
     // Sorting hides the order of an array, which may come from a set.
     for (const [path, texts] of scalars) paths.get(path)?.update(`${index}[${texts.sort().join(",")}]`);
   }
+  const subjects = drafts.map(({ options }) => options.subject ?? options.headers[SUBJECT_HEADER]);
+  if (subjects.some((subject) => subject)) paths.set("subjects", newHash().update(JSON.stringify(subjects)));
   const parts: [string, Hash][] = [
+    ...ordersOf(drafts),
     ["count", newHash().update(String(drafts.length))],
     [`kinds${JSON.stringify([...ranks.keys()].sort())}`, newHash().update(JSON.stringify(kinds))],
     [`queues${JSON.stringify([...new Set(queues)].sort())}`, newHash().update(JSON.stringify(queues))],
@@ -47,6 +52,30 @@ export function digestOf(drafts: readonly Draft[]): string {
     ]),
   );
   return [...pairs].map((pair) => pair.join(":")).join(",");
+}
+
+/**
+ * Returns a part for each further option in which the jobs differ. Its name has the sorted values, so only their order
+ * is compared, and values that are new in each run, such as trace ids, are not compared at all.
+ */
+function ordersOf(drafts: readonly Draft[]): [string, Hash][] {
+  const headers = [...new Set(drafts.flatMap(({ options }) => Object.keys(options.headers)))].sort();
+  const sorted = (names: readonly string[] | undefined): unknown => (Array.isArray(names) ? names.toSorted() : []);
+  const readers: [string, (options: MergedOptions) => unknown][] = [
+    // The part `groups` does not tell a job without a group from one that inherits it.
+    ["group", ({ group }) => group === ""],
+    ["tags", ({ tags }) => sorted(tags)],
+    ["needs", ({ needs }) => sorted(needs)],
+    ["priority", ({ priority }) => priority ?? 0],
+    ...headers.map((name): (typeof readers)[0] => [`header ${name}`, (options) => options.headers[name] ?? null]),
+  ];
+  const parts: [string, Hash][] = [];
+  for (const [name, read] of readers) {
+    const values = drafts.map(({ options }) => JSON.stringify(read(options)));
+    if (values.every((value) => value === values[0])) continue;
+    if (parts.push([`${name}[${values.toSorted().join()}]`, newHash().update(values.join())]) === OPTIONS_MAX) break;
+  }
+  return parts;
 }
 
 /**

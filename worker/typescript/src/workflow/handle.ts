@@ -1,8 +1,9 @@
 // The handle of a started workflow.
 
 import type { Backend } from "../client/backend.js";
-import { awaitEnd, encodeSignal, type ResultOptions, type SignalOptions } from "../client/handle.js";
+import { awaitEnd, type ResultOptions } from "../client/handle.js";
 import type { Producer } from "../client/producer.js";
+import { encodeSignal, type SignalOptions, type SignalType } from "../client/signals.js";
 import {
   checkKeys,
   hasCode,
@@ -179,10 +180,23 @@ export class WorkflowHandle<Final = unknown> {
    * Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code
    * `conflict` if the job cannot run.
    */
+  signal<Value>(
+    node: JobNode | string,
+    signal: SignalType<Value, unknown>,
+    value: NoInfer<Value>,
+    options?: SignalOptions,
+  ): Promise<{ duplicate: boolean }>;
+  /** With a plain name, the value is not checked. */
+  signal(
+    node: JobNode | string,
+    name: string | SignalType<void>,
+    value?: unknown,
+    options?: SignalOptions,
+  ): Promise<{ duplicate: boolean }>;
   @optionsLast(4)
   async signal(
     node: JobNode | string,
-    name: string,
+    name: string | SignalType,
     value?: unknown,
     options?: SignalOptions,
   ): Promise<{ duplicate: boolean }> {

@@ -1,7 +1,7 @@
 // Runs the handler of a scenario.
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "windlass-queue";
+import { ChildFailed, Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "windlass-queue";
 import { until } from "../support/server.js";
 import { milliseconds, parse } from "./scenarios.js";
 
@@ -18,12 +18,18 @@ export class Program {
       const now = JSON.stringify(body).includes("sleep_until") ? await job.now() : undefined;
       return sequence({ program: this, job, now, turns: [] }, body);
     };
+    this.run = run;
     this.main = jobs.define("main", { queue });
     this.child = jobs.define("child", { queue });
     this.handlers = [
       this.main.handle((_, job) => run(job, this.handler)),
       this.child.handle((code, job) => run(job, [JSON.parse(code)])),
     ];
+  }
+
+  /** A declared hook stays in its queue, so the program must not run other scenarios afterwards. */
+  addHook(body) {
+    this.handlers.push(this.main.onFailure((_, job) => this.run(job, body)));
   }
 
   load(handler) {
@@ -69,12 +75,17 @@ const INSTRUCTIONS = {
   list: ({ scope, body }) => values(scope, body),
   if: async ({ scope, body }) => ((await evaluate(scope, body[0])) ? sequence(scope, body.slice(1)) : null),
   all: ({ scope, body }) => Promise.all(body.map((branch) => evaluate(scope, branch))),
-  race: ({ scope, body }) => Promise.race(body.map((branch) => evaluate(scope, branch))),
+  race({ scope, body }) {
+    const losers = new AbortController();
+    const raceSignal = AbortSignal.any([losers.signal, scope.raceSignal ?? []].flat());
+    return Promise.race(body.map((branch) => evaluate({ ...scope, raceSignal }, branch))).finally(() => losers.abort());
+  },
   catch: ({ scope, body }) =>
     evaluate(scope, body[0]).catch((caught) => {
       if (caught instanceof RunEnded) throw caught;
       const unsaved = caught instanceof ValueNotSaved ? `${caught.step}: unsaved` : null;
-      const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : unsaved;
+      const children = caught instanceof ChildFailed ? caught.cause + (caught.jobId ? " child" : "") : null;
+      const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : (children ?? unsaved);
       return sequence({ ...scope, error, caught }, body.slice(1));
     }),
   error: ({ scope }) => scope.error,
@@ -89,6 +100,8 @@ const INSTRUCTIONS = {
   emit: ({ scope, job }, text) => job.emit(lineOf(scope, [text])),
   progress: ({ job }, percent) => void job.progress(percent),
   attempt: ({ job }) => job.attempt,
+  group: ({ job }) => job.group,
+  ended: ({ job }) => job.ended?.state,
   throttles: ({ job }) => job.throttles,
   isLastAttempt: ({ job }) => job.isLastAttempt(),
   cancel: async ({ program, job }) => void (await program.main.byId(job.id).cancel()),
@@ -135,8 +148,11 @@ const INSTRUCTIONS = {
     const first = await job.waitForFirst(name, options.of, { timeout });
     return orTimeout(first && `${first.name}=${textOf(first.value)}`);
   },
-  runAll({ program, job, body, options: { on, idempotency_key: idempotencyKey } }, name) {
-    const children = body.map((code) => program.child.job(JSON.stringify(code), { idempotencyKey }));
-    return job.runAll(name, children, { on });
+  runAll({ scope, program, job, body, options: { on, timeout, group, idempotency_key: idempotencyKey } }, name) {
+    const options = { idempotencyKey, group: group === "" ? null : group };
+    const children = body.map((code) => program.child.job(JSON.stringify(code), options));
+    // With `job.signal`, the scenarios show that the end of a run cancels no child.
+    const signal = AbortSignal.any([job.signal, job.stopping, scope.raceSignal ?? []].flat());
+    return job.runAll(name, children, { on, timeout, signal });
   },
 };

@@ -3,7 +3,7 @@
 import * as opentelemetry from "@opentelemetry/api";
 import * as sentry from "@sentry/node";
 import type pg from "pg";
-import { Dead, type Delivered, type JobHandle, Retry, Windlass } from "windlass-queue";
+import { Dead, defineSignal, type Delivered, type JobHandle, Retry, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { work } from "windlass-queue/worker";
 import { z } from "zod";
@@ -109,3 +109,29 @@ jobs
 jobs.define<{ value: Json }, Json>("recursive").handle(({ value }, job) => job.step("copy", () => value));
 declare const lists: Delivered<{ fixed: readonly Date[]; open: [Date?, ...number[]] }>;
 typeOf(lists).is<{ fixed: readonly string[]; open: [string?, ...number[]] }>();
+
+const paid = defineSignal("paid", z.object({ cents: z.string().transform(Number) }));
+const [note, closed] = [defineSignal<string>("note"), defineSignal("closed")];
+await handle.signal(paid, { cents: "5" });
+await handle.signal(closed);
+await send.byKey("17").send(note, "thanks", { idempotencyKey: "a" });
+// @ts-expect-error: the value has the wrong type
+await handle.signal(paid, { cents: 5 });
+// @ts-expect-error: the value is missing
+await send.byIdempotencyKey("17").signal(paid);
+// @ts-expect-error: the value has the wrong type
+await jobs.getWorkflow("a").signal("node", note, 5);
+cleanUp.handle(async (_, job) => {
+  typeOf(await job.waitFor(paid)).is<{ cents: number }>();
+  typeOf(await job.receive(note, { timeout: "1h" })).is<string | undefined>();
+  const first = await job.waitForFirst("first", [paid, closed, "veto"]);
+  if (first.name === "paid") typeOf(first.value).is<{ cents: number }>();
+  const images = [resize.job({ image: 1 })];
+  typeOf(await job.runAll("a", images, { on: "first_failure", timeout: "1h", signal: job.signal })).is<string[]>();
+  typeOf(await job.runAll("b", images, { on: "end", timeout: "1h" })).is<(string | null)[]>();
+});
+send.onFailure(({ copies }, job) => typeOf([copies, job.ended.id] as const).is<readonly [number, string]>());
+send.onFailure((stored) => typeOf(stored).is<unknown>(), { validate: false });
+resize.job({ image: 1 }, { group: null });
+for (const wait of (await handle.status()).waitingFor ?? [])
+  if (wait.type === "children") typeOf(wait.dead).is<number>();

@@ -4,23 +4,27 @@
 import { createHash } from "node:crypto";
 import { type Draft, draftOf, type JobRequest } from "../../client/draft.js";
 import { checkNodeOptions } from "../../client/producer.js";
+import type { RunAllOptions } from "../../client/steps.js";
 import {
   byteLength,
   checkKeys,
+  ChildFailed,
   flag,
   hasCode,
+  optional,
   shellWord,
   STEP_NAME_BYTES_MAX,
   stepName,
+  tagOf,
   validate,
   WindlassError,
 } from "../../common.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
-import type { Parent } from "../../workflow/backend.js";
+import type { WorkflowSpec } from "../../workflow/backend.js";
 import { digestOf, digestsAgree } from "../../workflow/digest.js";
 import type { Operation } from "./place.js";
 import type { StepRun } from "./run.js";
-import { outcomeOf } from "./waits.js";
+import { outcomeOf, timeLeft } from "./waits.js";
 
 const NODE = "jobs";
 const OTHER_CHILDREN =
@@ -36,31 +40,43 @@ export async function runAll(
   run: StepRun,
   operation: Operation,
   jobs: readonly JobRequest[],
-  options: { on?: "success" | "end"; results?: boolean } = {},
+  options: RunAllOptions & { results?: boolean } = {},
 ): Promise<unknown[] | undefined> {
   const step = run.checked(() => waitNameOf(stepName(operation.name), operation));
   run.claim(operation, "waits", step);
   const drafts = run.checked(() => {
-    checkKeys("runAll()", options, ["on", "results"]);
+    checkKeys("runAll()", options, ["on", "results", "timeout", "signal"]);
     flag("the option results of runAll()", options.results ?? true);
-    if (![undefined, "success", "end"].includes(options.on))
-      throw new TypeError('the option on of runAll() must be "success" or "end"');
+    if (![undefined, "success", "end", "first_failure"].includes(options.on))
+      throw new TypeError('the option on of runAll() must be "success", "end" or "first_failure"');
+    if (options.signal !== undefined && tagOf(options.signal) !== "AbortSignal")
+      throw new TypeError("the option signal of runAll() must be an AbortSignal");
     if (!Array.isArray(jobs))
       throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
-    return jobs.map(draftOf);
+    return jobs.map((job) => draftOf(job).asChild());
   });
   const [on, results] = [options.on ?? "success", options.results ?? true];
+  const timeoutMs = run.checked(() => optional(timeLeft, "the option timeout of runAll()", options.timeout));
   const digest = digestOf(drafts);
   const failAsChanged = (cause?: unknown): Promise<never> =>
     run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
-  const prepare = (): Promise<void> =>
-    startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
-  const signal = await outcomeOf(run, operation, { name: step }, prepare).catch((error) =>
-    error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error),
-  );
+  const parent = { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest };
+  const nodes = [{ name: NODE, batch: { results } }];
+  const spec = { parent, nodes, deadline_ms: timeoutMs === undefined ? undefined : Math.max(timeoutMs, 1) };
+  const signal = await run.aborted
+    .outcomeOf({
+      operation,
+      step,
+      signal: options.signal,
+      start: () => startChildren(run, spec, drafts),
+      wait: (prepare) => outcomeOf(run, operation, { name: step }, prepare),
+    })
+    .catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
   const {
     result,
     digest: earlier,
+    cause,
+    job: child,
     error = "the signal with this name was not sent by a batch that keeps its results",
   } = Object(signal);
   const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
@@ -69,6 +85,11 @@ export async function runAll(
   const count = Array.isArray(result) ? result.length : results ? undefined : result?.total;
   if (count === undefined) {
     const reset = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
+    if (cause !== undefined) {
+      const problem = child ? `its child ${child} is ${cause}: ${error}` : error;
+      const message = `${operation.label} has no results: ${problem}; ${reset} and retry the job`;
+      throw new ChildFailed(message, { cause, jobId: child ?? undefined, error });
+    }
     const advice = hasSucceeded ? `if the handler needs no results, pass { results: false }; ${reset}` : reset;
     throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
   }
@@ -100,7 +121,7 @@ export async function addToBatch(run: StepRun, operation: Operation, jobs: JobSo
 
 /** Makes the parent dead if the child has options that no batch accepts. */
 function checkedChild(run: StepRun, request: JobRequest): Promise<Draft> {
-  const draft = draftOf(request);
+  const draft = draftOf(request).asChild();
   const { options, kind } = draft;
   run.checked(() => {
     draft.fieldsWith(options);
@@ -121,12 +142,11 @@ function waitNameOf(name: string, { turn }: Operation): string {
  * Creates, fills and closes the batch. Each request is idempotent, so after a crash the next run can repeat
  * them all.
  */
-async function startChildren(run: StepRun, parent: Parent, drafts: Draft[], results: boolean): Promise<void> {
+async function startChildren(run: StepRun, spec: WorkflowSpec, drafts: Draft[]): Promise<void> {
   const [{ producer }, backend] = [run, run.backend.workflows];
   const checked: Draft[] = [];
   for (const draft of drafts) checked.push(await checkedChild(run, draft));
-  const nodes = [{ name: NODE, batch: { results } }];
-  const { id } = await backend.start({ parent, nodes }).catch((error) => {
+  const { id } = await backend.start(spec).catch((error) => {
     throw hasCode(error, "conflict") ? new OtherChildren(error.message, { cause: error }) : error;
   });
   try {

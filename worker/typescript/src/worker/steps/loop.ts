@@ -88,6 +88,8 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   // If the handler can see a stop request, the turn may have returned early, and must not be saved as
   // complete.
   if (run.job.canNoticeStop) run.job.throwIfStopped();
+  // No later run replays this turn, so none would cancel the children of its aborted calls.
+  if (!run.aborted.isEmpty) await run.aborted.flush();
   const done = next === undefined || next === null;
   if (!done && turn.keptSignal !== undefined) {
     const cause = `every turn of ${operation.label} would get the signal ${quote(turn.keptSignal)} again, because a wait outside of the turn has that name`;

@@ -187,7 +187,8 @@ export class OpenWaits {
       ? 0
       : Math.max(run.values.unreached("waits") ? DOUBT_MS_MAX : 0, run.lateCalls.allowedMs);
     if (!this.#hasPassed(Math.max(this.otherWork.allowedMs, replayMs))) return false;
-    this.#send(waits);
+    if (run.aborted.isEmpty) this.#send(waits);
+    else run.aborted.flush().catch((error) => this.rejectAll(error));
     return true;
   }
 

@@ -2,6 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { Cost } from "../../client/budget.js";
+import type { Schema } from "../../common.js";
 import type { Turn } from "./names.js";
 
 /** The place in the handler from which a method is called. */
@@ -30,6 +31,10 @@ export interface Operation extends Place {
   name: string;
   isWait: boolean;
   cost?: Cost | undefined;
+  /** The schema of the typed signal that was passed in place of a name. */
+  schema?: Schema | undefined;
+  /** Whether this is a `runAll` whose option `signal` was aborted. */
+  isAborted?: boolean;
   /** The promise that the handler has got. */
   promise?: { hasLost: boolean; hasOnlyListeners: boolean };
   /** Describes the call in messages, such as `sleep("grace")`. */

@@ -9,6 +9,7 @@ import { Dead, hasCode, messageOf, parseValue, quote, within } from "../../commo
 import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, LeaseLost } from "../stop-reasons.js";
+import { AbortedCalls } from "./aborted-calls.js";
 import { Calls } from "./calls.js";
 import { CaughtFailures } from "./caught.js";
 import { DeferredRecords } from "./deferred.js";
@@ -71,6 +72,7 @@ export class StepRun {
   readonly unwinding = new Unwinding();
   readonly deferred = new DeferredRecords(this);
   readonly caught = new CaughtFailures(this);
+  readonly aborted = new AbortedCalls(this);
   readonly races = new Races(this);
   readonly names = new Names();
   readonly calls = new Calls(this);
@@ -232,6 +234,7 @@ export class StepRun {
         this.caught.noteWait();
         await this.checkAwaited(operation);
       }
+      if (!this.aborted.isEmpty && !operation.inside) await this.aborted.flush();
       const value = await perform(operation);
       if (!this.#isHidden(operation)) return value;
     } catch (error) {
@@ -258,6 +261,7 @@ export class StepRun {
 
   /** Returns whether the handler can still use the outcome of an open wait. */
   needs(operation: Operation): boolean {
+    if (operation.isAborted) return false;
     return !(operation.isWait && operation.promise?.hasLost) && !operation.turn?.hasEnded && !this.#isHidden(operation);
   }
 

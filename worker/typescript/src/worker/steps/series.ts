@@ -60,7 +60,7 @@ export async function receive(run: StepRun, operation: Operation, options: WaitO
   });
   if (!first) return undefined;
   names.advance(series, [call, numberIn(first.signal, `${series}#`)], turn);
-  return checkedValue(run, first.signal, first.value, options);
+  return checkedValue(run, first.signal, first.value, operation.schema, options.schema);
 }
 
 /** Returns the number of the oldest unread signal after `received`, or of the next one to come. */

@@ -34,6 +34,10 @@ export interface WaitJson {
   timeout_ms?: number;
   until_ms?: number;
   signals?: string[];
+  /** How `waiting_for` shows the wait. It is absent for signals, children and budgets. */
+  type?: "sleep" | "step_retry";
+  /** With `step_retry`: the name of the step. */
+  step?: string;
 }
 
 /** The names that a save deletes in the same commit. `waits` also names signals. */
@@ -79,6 +83,8 @@ export interface StepBackend {
   check(waits: WaitJson[], notBefore: number): Promise<{ ended: StepJson[]; cancelled?: boolean }>;
   /** Wakes the suspended job, because its handler has made a call with this name. */
   wake(name: string): Promise<unknown>;
+  /** Cancels the children of a wait, if it has any that have not ended. */
+  cancelChildren(step: string): Promise<unknown>;
   draw(step: string, number: number, cost: Cost): Promise<Drawn>;
   correct(draw: string, used: Amounts): Promise<unknown>;
   now(): Promise<number>;
@@ -115,6 +121,7 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
       const body = JSON.stringify({ lease, name });
       return call({ method: "POST", path: `/jobs/${id}/wake`, body, expects: "count", outlivesLease: true });
     },
+    cancelChildren: (step) => post(`children/${segment(step)}/cancel`, "count"),
     draw: (step, number, cost) => post("draws", "draw", { step, try: number, ...cost }),
     correct: (draw, used) =>
       call({

@@ -75,7 +75,12 @@ export async function tryStep(
       // The job cannot be suspended while other steps run, and they may be waiting for this one. The backoff
       // then passes in the worker.
       if (run.isIdle() || (await within(run.until(run.isIdle), leftMs())))
-        await outcomeOf(run, operation, { name: failure.wait, timeout_ms: leftMs() });
+        await outcomeOf(run, operation, {
+          name: failure.wait,
+          type: "step_retry",
+          step: operation.name,
+          timeout_ms: leftMs(),
+        });
       run.names.free("steps", operation.inner ?? []);
     }
     json = await whenPaid(run, operation, () =>

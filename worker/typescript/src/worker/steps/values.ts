@@ -10,6 +10,8 @@ const STEPS_BYTES_MAX = 64 * 1024 * 1024;
 export const PATCH_PREFIX = "windlass:patch:";
 /** The prefix of the records that name the winner of a race. */
 export const WON_PREFIX = "windlass:won:";
+/** The prefix of the records that mark a `runAll` as aborted. */
+export const ABORTED_PREFIX = "windlass:aborted:";
 
 /** The two name spaces of a job. Steps have their own, and waits share theirs with signals. */
 export type Table = keyof Forget;
@@ -82,6 +84,7 @@ export class StepValues {
         const known = { ...rest, json: stringifyExactly(value) };
         this.set(name, known);
         if (known.state !== "signalled") this.noteTime((this.latestLoaded = Math.max(this.latestLoaded, known.at)));
+        if (name.startsWith(ABORTED_PREFIX)) continue;
         if (name.startsWith(WON_PREFIX)) this.winners.push(String(value));
         // A signal proves that an earlier run has reached its wait only if it has woken the job. Other
         // signals may have arrived early.

@@ -1,5 +1,6 @@
 // Suspends the job until a time or a signal comes.
 
+import { partsOf, type SignalType } from "../../client/signals.js";
 import type { WaitOptions } from "../../client/steps.js";
 import {
   boundedDuration,
@@ -8,6 +9,7 @@ import {
   type Duration,
   optional,
   quote,
+  type Schema,
   SchemaError,
   shellWord,
   stepName,
@@ -15,6 +17,7 @@ import {
   texts,
   validate,
 } from "../../common.js";
+import { addAdvice } from "../describe.js";
 import type { Operation } from "./place.js";
 import type { StepRun } from "./run.js";
 import { store } from "./saving.js";
@@ -32,6 +35,7 @@ export async function sleep(run: StepRun, operation: Operation, duration: Durati
   if (duration === undefined) run.refuse('sleep() takes a name and a duration, as in sleep("grace", "4d")');
   await outcomeOf(run, operation, {
     name: operation.name,
+    type: "sleep",
     timeout_ms: run.checked(() => timeLeft("the duration", duration)),
   });
 }
@@ -39,7 +43,7 @@ export async function sleep(run: StepRun, operation: Operation, duration: Durati
 export async function sleepUntil(run: StepRun, operation: Operation, date: Date): Promise<void> {
   run.claim(operation, "waits");
   if (tagOf(date) !== "Date" || Number.isNaN(+date)) run.refuse(`${operation.label} needs a valid Date`);
-  await outcomeOf(run, operation, { name: operation.name, until_ms: Math.max(+date, 0) });
+  await outcomeOf(run, operation, { name: operation.name, type: "sleep", until_ms: Math.max(+date, 0) });
 }
 
 export async function now(run: StepRun, operation: Operation): Promise<Date> {
@@ -50,18 +54,21 @@ export async function waitFor(run: StepRun, operation: Operation, options: WaitO
   const { name } = operation;
   run.claim(operation, "waits");
   const value = await outcomeOf(run, operation, { name, timeout_ms: timeoutOf(run, operation, options) });
-  return value === undefined ? undefined : checkedValue(run, name, value, options);
+  return value === undefined ? undefined : checkedValue(run, name, value, operation.schema, options.schema);
 }
 
 export async function waitForFirst(
   run: StepRun,
   operation: Operation,
-  given: readonly string[],
+  given: readonly (string | SignalType)[],
   options: WaitOptions = {},
 ): Promise<unknown> {
   const { name, givenName, label } = operation;
   run.claim(operation, "waits");
-  const signals = run.checked(() => [...new Set(texts("the signals of waitForFirst()", given).map(stepName))]);
+  if (!Array.isArray(given)) run.refuse("the signals of waitForFirst() must be an array of names or typed signals");
+  const parts = given.map(partsOf);
+  const names = parts.map((part) => part.name);
+  const signals = run.checked(() => [...new Set(texts("the signals of waitForFirst()", names).map(stepName))]);
   if (signals.length < 1 || signals.length > SIGNALS_MAX)
     run.refuse(`${label} takes 1 to ${SIGNALS_MAX} signals, not ${signals.length}`);
   if (signals.includes(givenName))
@@ -70,7 +77,8 @@ export async function waitForFirst(
   if (!first) return undefined;
   for (let { turn } = operation; turn && !turn.used.waits.has(first.signal); turn = turn.outer)
     turn.keptSignal ??= first.signal;
-  return { name: first.signal, value: await checkedValue(run, first.signal, first.value, options) };
+  const { schema } = parts[names.indexOf(first.signal)] ?? {};
+  return { name: first.signal, value: await checkedValue(run, first.signal, first.value, schema, options.schema) };
 }
 
 /**
@@ -138,28 +146,26 @@ function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): n
  * Converts a duration to milliseconds, and a negative one to 0. A duration such as `due - Date.now()` is
  * negative in the runs after the wait.
  */
-function timeLeft(name: string, duration: Duration): number {
+export function timeLeft(name: string, duration: Duration): number {
   return boundedDuration(
     name,
     typeof duration === "number" && Number.isFinite(duration) ? Math.max(duration, 0) : duration,
   );
 }
 
+/** Passes the value of a signal through the schema of its type, and then through that of the wait. */
 export async function checkedValue(
   { job }: StepRun,
   name: string,
   value: unknown,
-  { schema }: WaitOptions,
+  ...schemas: (Schema | undefined)[]
 ): Promise<unknown> {
   try {
-    return schema ? await validate(schema, value, name, "signal") : value;
+    for (const schema of schemas) if (schema) value = await validate(schema, value, name, "signal");
+    return value;
   } catch (error) {
-    if (error instanceof SchemaError) {
-      // The job's history shows the stack, which has a copy of the message.
-      const { message, stack = "" } = error;
-      error.message += `; to correct the signal, use \`windlass job signal ${job.id} ${shellWord(name)} --replace --payload JSON\``;
-      error.stack = stack.replace(message, () => error.message);
-    }
+    const command = `windlass job signal ${job.id} ${shellWord(name)} --replace --payload JSON`;
+    if (error instanceof SchemaError) addAdvice(error, `to correct the signal, use \`${command}\``);
     throw error;
   }
 }
