@@ -71,16 +71,19 @@ impl ApiServer {
     #[track_caller]
     fn command(&self, line: &str) -> String {
         let mut command = std::process::Command::new(windlass_tests::process::binary());
-        let output =
-            command.args(line.split(' ')).args(["--server", &self.server.address()]).output().unwrap();
+        let output = command
+            .args(line.split(' '))
+            .args(["--server", &self.server.address()])
+            .output()
+            .expect("it runs");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
+        String::from_utf8(output.stdout).expect("the output is text")
     }
 
     /// Returns the HTML of a page of the dashboard.
     #[track_caller]
     fn page(&self, path: &str) -> String {
-        windlass_tests::http::send(self.server.http, "GET", path, &[], b"").unwrap().body
+        windlass_tests::http::send(self.server.http, "GET", path, &[], b"").expect("the server responds").body
     }
 
     /// Returns the API for a new token with this role. The first must be an admin's.

@@ -54,8 +54,7 @@ impl Queue {
                 self.wait(now, &records, &waits, &options, fx)
             }
             StepAction::Emit(call) => {
-                let records = self.records_of(self.leased(id, call.lease.token)?, stored);
-                self.emit(&records, call, has_room, fx);
+                self.emit(&self.records_of(self.leased(id, call.lease.token)?, stored), call, has_room, fx);
                 Reply::Done(1)
             }
             StepAction::LateCall => Reply::Done(self.wake_for_late_call(now, id, known, &name, fx)?.into()),
@@ -70,17 +69,8 @@ impl Queue {
                 self.wake_on_cancel(now, id, fx)
             }
             action @ (StepAction::Signal { .. } | StepAction::Append(_)) => {
-                let signal = NewSignal {
-                    id,
-                    known,
-                    stored,
-                    name: &name,
-                    action,
-                    options: &options,
-                    receipt,
-                    has_receipt,
-                };
-                Reply::Done(signal.store(self, now, fx)?)
+                let signal = NewSignal { name, action, stored, options, receipt, has_receipt };
+                Reply::Done(signal.store(self, now, id, known, fx)?)
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;

@@ -1,7 +1,7 @@
 //! Recognises a repeated signal after its job has ended.
 //!
-//! A *receipt* is an id that the queue remembers like that of an ended job, for a day by default. It is a hash,
-//! and is stored in the commit of its signal.
+//! A *receipt* is an id that the queue remembers like that of an ended job, for a day by default. It is a
+//! hash, and is stored in the commit of its signal.
 
 use crate::id::JobId;
 use crate::requests::ops::{GENERATED_KEY_PREFIX, Recipient, SendSignal, SignalMode};

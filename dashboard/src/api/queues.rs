@@ -27,7 +27,7 @@ struct RetryDead {
 }
 
 /// The maximum size of a body with queue settings.
-const SETTINGS_BODY_BYTES_MAX: usize = 4 * 1024;
+const SETTINGS_BODY_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
 

@@ -100,14 +100,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             let change = SettingsChange::grouping_by(fields.given("path").map(str::to_owned));
             one(ops::ChangeQueueSettings { queue: queue()?, change }.into(), "groups_by_saved", None)
         }
-        "hook:remove" => {
-            let change = SettingsChange::hooks([(fields.get("kind").to_owned(), None)]);
-            one(
-                ops::ChangeQueueSettings { queue: queue()?, change }.into(),
-                "hook_removed",
-                Some("hook_remove"),
-            )
-        }
+        "hook:remove" => one(queue_settings::hook_removal(fields)?, "hook_removed", Some("hook_remove")),
         "dead:retry" => one(
             Request::from(ops::RetryDead { queue: queue()?, kind: kind(), reset_attempts: false }),
             "job_retried",

@@ -1,5 +1,5 @@
-//! Reads the forms on a queue's page that change its length limits and its grouping, and checks that the
-//! queue is still as the page has shown it.
+//! Reads the forms on a queue's page that change its length limits, grouping and hooks, and checks that
+//! the queue is still as the page has shown it.
 
 use windlass_protocol::access::Target;
 use windlass_protocol::id::QueueName;
@@ -31,6 +31,11 @@ pub(super) fn length_request(fields: &Fields) -> Result<Request, Problem> {
         max_bytes: fields.is_edited("max_bytes").then_some(max_bytes),
         ..Default::default()
     };
+    Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change }.into())
+}
+
+pub(super) fn hook_removal(fields: &Fields) -> Result<Request, Problem> {
+    let change = SettingsChange::hooks([(fields.get("kind").to_owned(), None)]);
     Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change }.into())
 }
 

@@ -123,17 +123,14 @@ impl JobDetailPage {
             _ if self.children.is_some() => waits.get(1).map(|_| ("", false)),
             Some(name) if has_failed => Some((name, true)),
             _ if self.view.state.is_final() && self.view.state != JobState::Dead => None,
-            // One click must not end a sleep.
-            _ if self.is_waiting() && first.is_none() && !self.waits_for_signal() => Some(("", false)),
+            // A wait with a deadline may be a sleep, which one click must not end.
+            _ if self.is_waiting() && first.is_none() => Some(("", false)),
+            _ if matches!(self.view.waiting_for().first(), Some(WaitingFor::Budget { .. })) => {
+                Some(("", false))
+            }
             _ => Some((first.as_deref().or(self.view.awaited(self.shell.now)).unwrap_or_default(), false)),
         };
         form.map(|(name, replaces)| (name.to_owned(), replaces))
-    }
-
-    /// Whether the job's first wait is known to be for a signal. Older versions have not stored that.
-    fn waits_for_signal(&self) -> bool {
-        self.view.meta.run.wait_details.is_some()
-            && matches!(self.view.waiting_for().first(), Some(WaitingFor::Signal { .. }))
     }
 
     /// Returns the label, the name and the deadline of the first waits at which the job is suspended.

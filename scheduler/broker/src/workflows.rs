@@ -3,7 +3,7 @@
 //!
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
-//! - `groups` gives children their parent's group, and refuses jobs that an ordered group would block for ever.
+//! - `groups` passes groups on to children, and refuses jobs that an ordered group would block for ever.
 
 mod chores;
 mod coordinator;

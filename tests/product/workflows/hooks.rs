@@ -14,7 +14,7 @@ fn with_hook(flags: &[&str]) -> ApiServer {
 }
 
 fn ended(hook: &Leased) -> Value {
-    serde_json::from_str(&hook.header("windlass-ended").expect("it is a hook")).unwrap()
+    serde_json::from_str(&hook.header("windlass-ended").expect("it is a hook")).expect("the header is JSON")
 }
 
 fn waiting_hooks(api: &ApiServer) -> usize {
@@ -72,7 +72,7 @@ fn hook_with_the_largest_payload_runs_behind_a_blocked_group_in_a_full_queue() {
     let api = with_hook(&["--test"]);
     api.ok("PUT /queues/default/groups", &json!({"groups": "*", "in_order": true, "dead_blocks": true}));
     let payload = "x".repeat(4 * MIB - 2);
-    let headers: Value = (0..64).map(|number| (format!("h{number}"), json!("v"))).skip(1).collect();
+    let headers: Value = (0..31).map(|number| (format!("h{number}"), json!("v"))).collect();
     let order = api.running_job("order", json!({"group": "acme", "payload": payload, "headers": headers}));
     enqueue(&api, &json!({"kind": "order", "group": "acme"}));
     api.ok("PATCH /queues/default/settings", &json!({"max_length": 1}));
@@ -111,7 +111,7 @@ fn no_hook_follows_a_deletion_a_purge_a_replacement_or_an_erasure() {
 
     // The cancellation alone would start a hook once the handler has stopped.
     let running = api.running_job("order", json!({"subject": "ada"}));
-    running.cancel();
+    api.post(&format!("{}/cancel", running.path()));
     let erasure = api.ok("POST /erasures", &json!({"filter": format!("id:{}", text(&running.job["id"]))}));
     api.until(&running.path(), |job| job["headers"].to_string().contains("windlass-skips-hook"));
     running.report("release", json!({}));
@@ -183,7 +183,8 @@ fn hooks_are_changed_one_by_one_and_survive_a_crash() {
         );
     }
     let many: Value = (0..1_000).map(|number| (number.to_string(), json!("hook"))).collect();
-    assert_mentions(&api.refused(route, &json!({"on_failure": many, "paused": true}), "invalid"), &["1000"]);
+    let refusal = api.refused("POST /queues/default/declarations", &json!({"on_failure": many}), "invalid");
+    assert_mentions(&refusal, &["1000"]);
     api.command("queue hooks default --kind mail --on-failure mail.failed");
     let order = enqueue(&api, &json!({"kind": "order", "delay_ms": 60_000}));
     api.server.kill().unwrap();

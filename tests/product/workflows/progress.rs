@@ -108,6 +108,7 @@ fn job_between_two_tries_of_a_step_names_the_error() {
         "charge",
         json!({"windlass_failed": {"failures": 2, "error": "gateway 503", "wait": "retry-1"}}),
     );
-    run.wait("retry-1", Some(60_000));
+    let wait = json!({"name": "retry-1", "timeout_ms": 60_000, "type": "step_retry", "step": "charge"});
+    run.report("waits", json!({"waits": [wait]}));
     super::assert_mentions(&run.view().to_string(), &["charge", "try 2", "gateway 503"]);
 }

@@ -5,10 +5,13 @@ use windlass_tests::api::text;
 
 use super::{ApiServer, DAY_MS, assert_mentions};
 
-/// Sends the signal `paid` with the idempotency key `event`. Returns `stored`, `duplicate` or the error's reason.
+/// Sends `paid` with the idempotency key `event`. Returns `stored`, `duplicate` or the error's reason.
 fn pay(api: &ApiServer, mut to: Value, event: &str) -> String {
     (to["name"], to["value"]) = (json!("paid"), json!(event));
-    let answer = api.send("POST /jobs/signal", &[("Idempotency-Key", event)], &to).unwrap().json();
+    let answer = api
+        .send("POST /jobs/signal", &[("Idempotency-Key", event)], &to)
+        .expect("the server responds")
+        .json();
     match answer["duplicate"].as_bool() {
         Some(is_duplicate) => if is_duplicate { "duplicate" } else { "stored" }.to_owned(),
         None => text(&answer["reason"]).to_owned(),
@@ -56,7 +59,7 @@ fn receipt_outlives_its_job_for_a_day() {
 fn running_job_that_is_being_cancelled_refuses_signals() {
     let api = ApiServer::new();
     let job = api.running_job("order", json!({}));
-    job.cancel();
+    api.post(&format!("{}/cancel", job.path()));
     let answer = api.answer(&format!("POST {}/signals/paid", job.path()), &json!(1));
     assert_eq!((answer.status, &answer.json()["reason"]), (409, &json!("cancelled")));
 }
@@ -67,7 +70,7 @@ fn compensation_that_waits_for_the_same_name_gets_its_signal() {
     let job = api.running_job("order", json!({}));
     job.report("wake-on-cancel", json!({}));
     job.wait("decision", None);
-    job.cancel();
+    api.post(&format!("{}/cancel", job.path()));
     api.refused(&format!("POST {}/signals/decision", job.path()), &json!(1), "conflict");
     api.take("order").wait("decision", None);
     job.signal("decision", &json!(2));

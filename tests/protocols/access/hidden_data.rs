@@ -72,7 +72,7 @@ async fn support_sees_no_data_through_any_route_or_operation() -> Result<()> {
     api.post("/queues/default/pause");
     let waiting = support.get("/jobs?filter=kind:ada.wait%20state:ready")["jobs"][0]["id"].clone();
     assert_eq!(support.get(&format!("/jobs/{}", text(&waiting)))["reason"], "queue default is paused");
-    assert!(text(&support.get(&ada.parent.path())["reason"]).contains("all"));
+    assert_eq!(support.get(&ada.parent.path())["waiting_for"][0]["name"], "all");
 
     let failure = text(&support.get("/failures")["failures"][0]["id"]).to_owned();
     let (bearer, mut pages) = (format!("Bearer {token}"), 0);

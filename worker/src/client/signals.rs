@@ -21,8 +21,8 @@ pub struct SignalOptions {
 }
 
 impl SignalOptions {
-    /// Makes a later signal with the same name and key a duplicate, even in another turn of a loop or
-    /// within a day after the job has ended. By default each call has a random key, which covers the client's own retries.
+    /// Makes a later signal with the same name and key a duplicate, even in another turn of a loop or after
+    /// the job has ended. By default each call has a random key, which covers the client's own retries.
     pub fn idempotency_key(self, key: impl Into<String>) -> SignalOptions {
         SignalOptions { key: Some(key.into()), ..self }
     }

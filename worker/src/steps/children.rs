@@ -126,8 +126,8 @@ impl JobCtx {
         self.run_all_with(name, jobs, RunAllOptions::default().to_end())
     }
 
-    /// Like [`run_all`](JobCtx::run_all), with a timeout or until the first failure. Both cancel the remaining
-    /// jobs, including dead ones, and fail when these have stopped.
+    /// Like [`run_all`](JobCtx::run_all), with a timeout or until the first failure. Both cancel the
+    /// remaining jobs, including dead ones, and fail when these have stopped.
     ///
     /// ```
     /// # use std::time::Duration;

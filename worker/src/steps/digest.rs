@@ -57,8 +57,8 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
     Vec::from_iter(parts.iter().map(|(name, hash)| format!("{name}:{}", hex::encode(&hash[..4])))).join(",")
 }
 
-/// Returns a part for each option in which the jobs differ. Its name has the sorted values, so that only their
-/// order is compared. A value that is new in each run, such as a trace id, then gives another name.
+/// Returns a part for each option in which the jobs differ. Its name has the sorted values, so that only
+/// their order is compared. A value that is new in each run, such as a trace id, gives another name.
 fn orders_of_options(jobs: &[Job]) -> impl Iterator<Item = (String, Sha256)> {
     let mut options = BTreeMap::<&str, Vec<(usize, String)>>::new();
     for (index, job) in jobs.iter().enumerate() {

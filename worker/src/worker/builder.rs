@@ -2,7 +2,7 @@
 
 mod handlers;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use windlass_protocol::limits;
 use windlass_protocol::requests::Subscribe;
 use windlass_protocol::wire::Subscription;
 
+use super::failure_hooks::FailureHooks;
 use super::{Worker, WorkerSettings};
 use crate::access_token::TokenOptions;
 use crate::address::Addresses;
@@ -70,7 +71,7 @@ pub struct WorkerBuilder {
     declared_queues: Vec<QueueName>,
     subscriptions: Vec<(String, Vec<String>, Option<u64>)>,
     /// The kind of the failure hook for each job kind.
-    failure_hooks: std::collections::BTreeMap<String, String>,
+    failure_hooks: BTreeMap<String, String>,
     strict: bool,
     concurrency: u32,
     prefetch: bool,
@@ -110,7 +111,7 @@ impl WorkerBuilder {
             has_listed_queues: false,
             declared_queues: Vec::new(),
             subscriptions: Vec::new(),
-            failure_hooks: Default::default(),
+            failure_hooks: BTreeMap::new(),
             strict: false,
             concurrency: CONCURRENCY_DEFAULT,
             prefetch: false,
@@ -411,13 +412,7 @@ impl WorkerBuilder {
         for wrap in &self.layers {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }
-        let failure_hooks =
-            super::failure_hooks::FailureHooks::new(self.failure_hooks, targets.len(), &mut self.handlers);
-        let subscriptions = self.subscriptions.into_iter().map(|(queue, topics, expires_ms)| {
-            let queue = QueueName::new(&queue)?;
-            Ok(Subscribe { queue, topics, filter: String::new(), expires_ms, keep_others: false })
-        });
-        let subscriptions = subscriptions.collect::<Result<_, Error>>()?;
+        let failure_hooks = FailureHooks::new(self.failure_hooks, targets.len(), &mut self.handlers);
         if !self.has_listed_queues {
             warn_of_unserved(&self.own_queues, &self.queues);
         }
@@ -428,7 +423,7 @@ impl WorkerBuilder {
             name: self.name,
             labels: self.labels,
             subscription: subscription(queues, &self.declared_queues, self.strict)?,
-            subscriptions,
+            subscriptions: self.subscriptions.into_iter().map(topics_of).collect::<Result<_, _>>()?,
             failure_hooks,
             concurrency: self.concurrency,
             prefetch: self.prefetch,
@@ -490,4 +485,14 @@ fn subscription(
         named.push((name, weight));
     }
     Ok(Subscription { queues: named, strict })
+}
+
+fn topics_of((queue, topics, expires_ms): (String, Vec<String>, Option<u64>)) -> Result<Subscribe, Error> {
+    Ok(Subscribe {
+        queue: QueueName::new(&queue)?,
+        topics,
+        filter: String::new(),
+        expires_ms,
+        keep_others: false,
+    })
 }

@@ -20,8 +20,8 @@ impl JobOptions {
         self.meta.group()
     }
 
-    /// Sets the job's group. `None` removes it. An empty one means none, and keeps a child from inheriting the
-    /// group of its parent.
+    /// Sets the job's group. `None` removes it. An empty one means none, and keeps a child from inheriting
+    /// the group of its parent.
     pub fn set_group(&mut self, group: Option<String>) {
         self.meta.group = group;
     }

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FAKTORY, Job, JobOptions, JobSpec, JobState, Json, Metadata, clip, header};
+use super::{
+    FAKTORY, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, Job, JobOptions, JobSpec, JobState, Json,
+    Metadata, clip,
+};
 use crate::id::JobId;
 
 /// The maximum length in bytes of the reason in a hook. The job that has ended keeps the whole text.
@@ -33,8 +36,9 @@ impl Job {
     /// The hook gets the payload, priority, tags, subject and the application's headers. It gets no group and
     /// needs no labels, because a blocked group or a missing worker may be the reason for the end.
     pub fn hook(&self, kind: &str, state: JobState, reason: String) -> JobSpec {
+        // With these headers, the hook would count as a run of the schedule, or have the job's Faktory id.
         let is_passed_on =
-            |name: &str| name == header::SUBJECT || !name.starts_with(header::PREFIX) && name != FAKTORY;
+            |name: &str| ![HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER, FAKTORY].contains(&name);
         let mut meta = Metadata::default();
         meta.headers.extend(self.meta().headers.iter().filter(|(name, _)| is_passed_on(name)).cloned());
         meta.run.hook = self.meta().run.hook;

@@ -224,7 +224,7 @@ fields! {
         other_waits: Option<Json<Vec<(String, Vec<String>)>>> = "windlass-waits";
         /// The type and the deadline of each wait at which the job is suspended, by its name.
         wait_details: Option<Json<BTreeMap<String, WaitDetail>>> = header::WAIT_DETAILS, free: HEADERS_BYTES_MAX;
-        /// Only in a view of the job: the JSON of [`JobView::waiting_for`](crate::requests::JobView::waiting_for).
+        /// Only in a view of the job: the JSON of its [waits](crate::requests::JobView::waiting_for).
         waiting_for: Option<String> = header::WAITING_FOR, free: HEADERS_BYTES_MAX;
         /// The last wait whose signal has woken the job.
         woken_by: Option<String> = "windlass-woken-by", free: STEP_NAME_BYTES_MAX;
@@ -241,7 +241,7 @@ fields! {
         on_cancel: Option<OnCancel> = "windlass-on-cancel";
         /// When the job was woken to compensate.
         cancelled_at: Option<Timestamp> = "windlass-cancelled-at", free: DIGITS_MAX;
-        /// The signals of the waits for several signals, or for a series, that a cancellation has interrupted.
+        /// The signals of the waits for the first of several that a cancellation has interrupted.
         interrupted_signals: Option<Json<Vec<String>>> = "windlass-interrupted-signals", free: HEADERS_BYTES_MAX;
         /// Whether the job's cancellation starts no failure hook, because the job was terminated, replaced or
         /// already dead.

@@ -458,7 +458,8 @@ impl JobBody<'_> {
             spec.meta_mut().redeliver = self.redeliver;
         }
         if let Some(group) = self.group {
-            spec.options_mut().set_group(Some(name("group", &group)?));
+            let group = name("group", &group)?;
+            spec.options_mut().set_group(Some(group).filter(|group| !group.is_empty()));
         }
         if let Some(subject) = self.subject {
             spec.set_subject(name("subject", &subject)?);

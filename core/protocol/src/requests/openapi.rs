@@ -61,7 +61,8 @@ schemas! {
     WorkflowState as "WorkflowState" = string().enum_values(Some(WorkflowState::ALL.map(WorkflowState::name)));
     WorkflowNodeState as "WorkflowNodeState" =
         string().enum_values(Some(WorkflowNodeState::ALL.map(WorkflowNodeState::name)));
-    EdgeKind as "EdgeKind" = string().enum_values(Some(EdgeKind::ALL.map(EdgeKind::name)));
+    EdgeKind as "EdgeKind" = string()
+        .enum_values(Some([EdgeKind::Success, EdgeKind::End, EdgeKind::Death].map(EdgeKind::name)));
     StepState as "StepState" = string().enum_values(Some(StepState::ALL.map(StepState::name)));
     Role as "Role" = string().enum_values(Some(Role::ALL.map(Role::name)));
     EndState as "EndState" = string()

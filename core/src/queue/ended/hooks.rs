@@ -1,4 +1,4 @@
-//! Enqueues the failure hook of a job in the commit that ends the job, so that it is neither lost nor repeated.
+//! Enqueues a job's failure hook in the commit that ends the job, so that it is neither lost nor repeated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

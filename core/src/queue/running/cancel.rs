@@ -16,6 +16,7 @@ use crate::queue::effect::{QueueOutput, Refusal, Reply};
 use crate::queue::ended::hooks;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::JobView;
+use crate::step::names;
 use crate::store::keys::JobPosition;
 use crate::time::Now;
 
@@ -156,7 +157,10 @@ impl Queue {
         }
         let options = Arc::make_mut(&mut job).options.get_or_insert_default();
         options.meta.unique = None;
-        let signals = Vec::from_iter(options.meta.run.waits().into_iter().flat_map(|(_, signals)| signals));
+        let mut signals =
+            Vec::from_iter(options.meta.run.waits().into_iter().flat_map(|(_, signals)| signals));
+        // A compensation goes on reading a series where the handler has stopped.
+        signals.retain(|signal| names::place_in_series(signal).is_none());
         options.meta.run.interrupted_signals = (!signals.is_empty()).then(|| Json::new(signals));
         options.meta.run.set_active();
         options.meta.run.on_cancel = Some(OnCancel::Woken);

@@ -40,22 +40,27 @@ pub(crate) struct SignalTarget<'a> {
 }
 
 /// A command that sends a single signal, or the next one of a series.
-pub(super) struct NewSignal<'a> {
-    pub(super) id: JobId,
-    pub(super) known: Known,
-    pub(super) stored: StoredSteps,
-    pub(super) name: &'a str,
+pub(super) struct NewSignal {
+    pub(super) name: String,
     pub(super) action: StepAction,
-    pub(super) options: &'a StepOptions,
+    pub(super) stored: StoredSteps,
+    pub(super) options: StepOptions,
     pub(super) receipt: Option<Receipt>,
     /// Whether the store has the receipt.
     pub(super) has_receipt: bool,
 }
 
-impl NewSignal<'_> {
+impl NewSignal {
     /// Stores the signal with its receipt. Returns 1, 0 for a duplicate, or [`SERIES_ADVANCED`].
-    pub(super) fn store(self, queue: &mut Queue, now: Now, fx: &mut EffectsBuilder) -> Result<u64, Refusal> {
-        let NewSignal { id, known, stored, name, action, options, receipt, has_receipt } = self;
+    pub(super) fn store(
+        self,
+        queue: &mut Queue,
+        now: Now,
+        id: JobId,
+        known: Known,
+        fx: &mut EffectsBuilder,
+    ) -> Result<u64, Refusal> {
+        let NewSignal { name, action, stored, options, receipt, has_receipt } = self;
         let earlier = receipt.filter(|receipt| has_receipt || queue.holds(&receipt.id));
         // The job may be a newer one with the same unique key, so this comes first.
         if earlier.is_some_and(|receipt| !receipt.is_by_value) {
@@ -63,12 +68,12 @@ impl NewSignal<'_> {
         }
         let outcome = queue.records_for_signal(&id, &known, stored).and_then(|mut records| {
             records.is_for_children = matches!(action, StepAction::Signal { is_from_children: true, .. });
-            let target = SignalTarget { known, records: &records, name };
+            let target = SignalTarget { known, records: &records, name: &name };
             match action {
                 StepAction::Signal { value, .. } => {
-                    queue.single_signal(now, target, value, options, fx).map(u64::from)
+                    queue.single_signal(now, target, value, &options, fx).map(u64::from)
                 }
-                StepAction::Append(value) => queue.append_signal(now, target, value, options.key.clone(), fx),
+                StepAction::Append(value) => queue.append_signal(now, target, value, options.key, fx),
                 _ => Ok(0),
             }
         });

@@ -32,16 +32,18 @@ async fn limits_of(queue: &QueueHandle, group: &str) -> Result<GroupLimits, ApiE
 }
 
 impl Workflows {
-    /// Gives `group` to the children that have no group, so that they share its limits. In a queue that orders
-    /// the group they could wait for their parent, and a queue with `group_by` chooses its groups itself.
+    /// Gives `group` to the children that have no group, so that they share its limits. In a queue that
+    /// orders the group they could wait for their parent, and a queue with `group_by` chooses groups itself.
     pub(super) async fn pass_on_group(
         &self,
         group: Option<&str>,
         children: Vec<(&QueueName, &mut JobSpec)>,
     ) -> Result<(), ApiError> {
-        let Some(group) = group else { return Ok(()) };
         let mut inherits = BTreeMap::new();
-        for (name, child) in children.into_iter().filter(|(_, child)| child.meta().group.is_none()) {
+        for (name, child) in children.into_iter().filter(|(_, child)| child.meta().group().is_none()) {
+            // An empty group only says that the child wants none.
+            let declines = child.options.as_mut().is_some_and(|options| options.meta.group.take().is_some());
+            let Some(group) = group.filter(|_| !declines) else { continue };
             if !inherits.contains_key(name) {
                 let has_own_rule = match self.registry().find(name) {
                     Some(queue) => {

@@ -116,15 +116,7 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     let needs = job.needs().collect::<Vec<_>>().join(", ");
     lines.extend((!needs.is_empty()).then(|| ("needs", cell(&needs))));
     lines.extend(job.meta.unique.as_ref().map(|unique| ("unique", cell(&unique.to_json()))));
-    lines.extend(job.waiting_for().iter().map(|wait| {
-        let ((purpose, name), until) =
-            (wait.type_and_name(), wait.until().map(|it| format!(", until {}", at(it))));
-        ("waits for", format!("{purpose} {}{}", cell(name), until.unwrap_or_default()))
-    }));
-    lines.extend(job.hook().map(|id| ("hook", id.to_string())));
-    let ended =
-        job.ended().map(|it| format!("{}, which is {}: {}", it.id, it.state, cell(headline(&it.reason))));
-    lines.extend(ended.map(|ended| ("hook of", ended)));
+    lines.extend(waits_and_hooks(job, at));
     let shown_above = [&header::SHOWN_ELSEWHERE[..], &[header::WORKFLOW, header::STEPS]].concat();
     let headers = job.readable_headers();
     let headers = headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
@@ -135,6 +127,22 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     attempts(job, out)?;
     block("payload", &job.payload, out)?;
     result(job, out)
+}
+
+/// Returns the lines that say what a job waits for, and that link a failure hook and its job.
+fn waits_and_hooks(job: &JobView, at: impl Fn(Timestamp) -> String) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    for wait in job.waiting_for() {
+        let (purpose, name) = wait.type_and_name();
+        let until = wait.until().map(|until| format!(", until {}", at(until))).unwrap_or_default();
+        lines.push(("waits for", format!("{purpose} {}{until}", cell(name))));
+    }
+    lines.extend(job.hook().map(|id| ("hook", id.to_string())));
+    if let Some(ended) = job.ended() {
+        let reason = cell(headline(&ended.reason));
+        lines.push(("hook of", format!("{}, which was {}: {reason}", ended.id, ended.state)));
+    }
+    lines
 }
 
 fn result(job: &JobView, out: Output) -> Result<(), CliError> {

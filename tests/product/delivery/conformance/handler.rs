@@ -65,6 +65,16 @@ async fn run(code: Option<String>, State(program): State<Program>, job: JobCtx) 
     scope.evaluate(&instruction).await
 }
 
+fn describe(error: &Error) -> Option<String> {
+    match error {
+        Error::StepFailed { name, error } => Some(format!("{name}: {error}")),
+        Error::ValueNotSaved { name, .. } => Some(format!("{name}: unsaved")),
+        _ => error
+            .child_failed()
+            .map(|it| format!("{}{}", it.cause.name(), it.job_id.map_or("", |_| " child"))),
+    }
+}
+
 #[derive(Clone)]
 struct Scope {
     program: Program,
@@ -154,14 +164,7 @@ impl Scope {
                 };
                 Scope { error: Arc::new(Mutex::new(Some(error))), ..self.clone() }.sequence(&body[1..]).await
             }
-            "error" => Ok(match &*self.caught() {
-                Some(Error::StepFailed { name, error }) => format!("{name}: {error}").into(),
-                Some(Error::ValueNotSaved { name, .. }) => format!("{name}: unsaved").into(),
-                Some(error) => error.child_failed().map_or(Value::Null, |failed| {
-                    format!("{}{}", failed.cause.name(), failed.job_id.map_or("", |_| " child")).into()
-                }),
-                None => Value::Null,
-            }),
+            "error" => Ok(self.caught().as_ref().and_then(describe).into()),
             "rethrow" => Err(self.caught().take().expect("it is inside `catch`").into()),
             // The other libraries put the name of the error's class before its text.
             "throw" => Err(format!("Error: {name}").into()),

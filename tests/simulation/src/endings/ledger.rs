@@ -117,7 +117,8 @@ impl Ledger {
 
     /// Records the changes up to a durable ticket.
     pub(super) fn apply(&mut self, observer: &mut Observer, durable: Ticket) {
-        while let Some((_, id, change)) = observer.changes.pop_front_if(|(ticket, ..)| *ticket <= durable) {
+        let count = observer.changes.partition_point(|(ticket, ..)| *ticket <= durable);
+        for (_, id, change) in observer.changes.drain(..count) {
             let order = self.orders.entry(id).or_default();
             let Change::Became(state) = change else {
                 order.is_terminated = order.state != Some(JobState::Cancelled);

@@ -61,11 +61,11 @@ impl WorkerBuilder {
     ///     println!("order {} has failed: {:?}", order.id, job.ended());
     /// }
     ///
-    /// let worker = Worker::builder("127.0.0.1:7421").register(async |_: Order| ()).on_failure(release).build();
+    /// let worker = Worker::builder("127.0.0.1:7421").register(async |_: Order| ()).on_failure(release);
     /// ```
     ///
-    /// The hook is an ordinary job of the kind `KIND.failed`, with retries and steps. The worker stores it as a
-    /// setting of its queues when it starts.
+    /// The hook is an ordinary job of the kind `KIND.failed`, with retries and steps. The worker stores it
+    /// as a setting of its queues when it starts.
     pub fn on_failure<M: 'static, H: JobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
         self.check_type::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
@@ -76,7 +76,7 @@ impl WorkerBuilder {
     }
 
     /// Makes the jobs of the kind `hook` the [failure hook](WorkerBuilder::on_failure) of `kind`. Register
-    /// their handler with [`handle`](WorkerBuilder::handle) or [`handle_blocking`](WorkerBuilder::handle_blocking).
+    /// their handler like any other, for example with [`handle_blocking`](WorkerBuilder::handle_blocking).
     pub fn failure_hook(mut self, kind: impl Into<String>, hook: impl Into<String>) -> WorkerBuilder {
         let (kind, hook) = (kind.into(), hook.into());
         let invalid = SettingsChange::hooks([(kind.clone(), Some(hook.clone()))]).validate().err();

@@ -167,7 +167,9 @@ export class MemoryBackend implements Backend {
 
   #deliver(id: string, signal: Signal, isSeries: boolean): { duplicate: boolean } {
     const { job, steps } = this.#entry(id);
-    if (UNFINISHED.includes(job.state)) return this.#stepsIn(id, UNFINISHED)[isSeries ? "send" : "signal"](signal);
+    const isCleanedUp = job.state === "dead" && job.hook !== undefined;
+    if (UNFINISHED.includes(job.state) && !isCleanedUp)
+      return this.#stepsIn(id, UNFINISHED)[isSeries ? "send" : "signal"](signal);
     if (steps?.hasTaken(signal, isSeries)) return { duplicate: true };
     throw conflict(`job ${id} is ${job.state}`, job.state === "cancelled" ? "cancelled" : "ended");
   }

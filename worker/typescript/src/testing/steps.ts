@@ -190,7 +190,6 @@ export class MemorySteps {
     const receipt = receiptOf(signal, true);
     if (this.#receipts.has(receipt)) return { duplicate: true };
     if (this.#isClosed(series)) throw conflict("the job has closed this series", "ended");
-    this.#checkNotInterrupted(`${series}#${this.#countOf(series) + 1}`);
     this.#receipts.add(receipt);
     // A single signal may already have the next name.
     do this.#counts.set(series, this.#countOf(series) + 1);

@@ -218,7 +218,12 @@ impl JobBody<'_> {
             let most = limits::DELAY_MS_MAX;
             return Err(BodyError::invalid(format!("expires_in_ms must be at most {most} (ten years)")));
         }
+        let names_group = self.group.is_some();
         let (queue, mut job) = self.into_spec(blank(), now)?;
+        if names_group {
+            // An empty group keeps a child from inheriting one.
+            job.meta_mut().group.get_or_insert_default();
+        }
         if let Some(ms) = expires_in_ms {
             job.options_mut().expires_at = Some(Timestamp(ms));
         }
