@@ -270,6 +270,10 @@ impl StepCommand {
 /// The answer to [`StepAction::Append`] if the job already had a single signal with the next name. The series
 /// now counts that signal, and the command must be sent again.
 pub const SERIES_ADVANCED: u64 = 2;
+
+/// The reply to a signal with a new idempotency key if the job already has a signal with that name. The
+/// sender gets an error, but the command is not refused, because the queue stores the idempotency key.
+pub const SECOND_SIGNAL: u64 = 3;
 /// The answer to [`StepAction::AwaitRoom`] if the job is not running, and so cannot be made to wait.
 pub const NOT_RUNNING: u64 = 0;
 

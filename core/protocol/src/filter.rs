@@ -198,6 +198,12 @@ impl Filter {
         self.terms.iter().any(|term| matches!(term.test, Test::State(_)) && !term.negated)
     }
 
+    /// Whether a term asks for kinds or ids, and does not only exclude some.
+    pub fn names_kind_or_id(&self) -> bool {
+        let mut asked = self.terms.iter().filter(|term| !term.negated);
+        asked.any(|term| matches!(term.test, Test::Text(TextField::Kind | TextField::Id, _)))
+    }
+
     /// Whether a term tests a payload, an error or a header for which `is_public` is false. The number of
     /// matches would reveal them.
     pub fn tests_data(&self, is_public: impl Fn(&str) -> bool) -> bool {

@@ -4,7 +4,7 @@
 //! hash, and is stored in the commit of its signal.
 
 use crate::id::JobId;
-use crate::requests::ops::{GENERATED_KEY_PREFIX, Recipient, SendSignal, SignalMode};
+use crate::requests::ops::{Recipient, SendSignal, SignalMode, is_chosen_key};
 
 /// The id under which a queue remembers a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Receipt {
 impl Receipt {
     /// Returns the receipt of a signal for the job `id`, or `None` if its repetition cannot be recognised.
     pub fn of(SendSignal { to, name, mode, value, key, turn }: &SendSignal, id: JobId) -> Option<Receipt> {
-        let is_chosen = key.as_ref().is_some_and(|key| !key.starts_with(GENERATED_KEY_PREFIX));
+        let is_chosen = is_chosen_key(key.as_deref());
         // A unique key may have passed to another job, which must get its own signal with the same value.
         let is_by_value = *mode == SignalMode::Single && !is_chosen && !matches!(to, Recipient::Unique(..));
         let recipient = match to {

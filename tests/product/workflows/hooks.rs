@@ -197,3 +197,13 @@ fn hooks_are_changed_one_by_one_and_survive_a_crash() {
     assert_eq!(ended(&api.take(HOOK))["state"], "cancelled");
     assert_eq!(api.ok(route, &json!({"on_failure": null}))["on_failure"], json!({}));
 }
+
+#[test]
+fn bulk_cancellation_takes_a_hook_only_if_it_names_its_kind() {
+    let api = with_hook(&["--test"]);
+    enqueue(&api, &json!({"kind": "order", "tags": ["eu"]}));
+    for (filter, hooks) in [("tag:eu", 1), ("tag:eu", 1), ("kind!=mail", 1), ("kind:order.failed", 0)] {
+        api.command(&format!("bulk cancel --yes {filter}"));
+        assert_eq!(waiting_hooks(&api), hooks, "{filter}");
+    }
+}

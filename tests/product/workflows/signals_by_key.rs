@@ -40,6 +40,18 @@ fn repetition_does_not_reach_a_newer_job_with_the_unique_key_even_after_a_crash(
 }
 
 #[test]
+fn second_payment_is_refused_each_time_and_the_first_stays_a_duplicate() {
+    let api = ApiServer::new();
+    let job = api.running_job("order", order());
+    assert_eq!(pay(&api, order(), "evt1"), "stored");
+    let again = || ["evt2", "evt2", "evt1"].map(|event| pay(&api, order(), event));
+    assert_eq!(again(), ["already_signalled", "already_signalled", "duplicate"]);
+    assert_eq!(job.wait("paid", None)["value"], "evt1");
+    job.ack(Value::Null);
+    assert_eq!(again(), ["not_found", "not_found", "duplicate"]);
+}
+
+#[test]
 fn receipt_outlives_its_job_for_a_day() {
     let api = ApiServer::new();
     let to = || json!({"idempotency_key": "order-17"});

@@ -14,6 +14,7 @@ use windlass_protocol::requests::ops::{OpenWait, SaveValue};
 use windlass_protocol::requests::{Forgotten, StepKind, StepState};
 use windlass_protocol::time::Timestamp;
 
+use super::abandoned::CancelAt;
 use super::run_state::{RunState, Stored};
 use super::series::{Series, raise};
 use super::waits::check_outside_step;
@@ -348,6 +349,8 @@ impl JobCtx {
     }
 
     async fn store_cursor(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
+        // No later run replays a finished turn, so none would cancel the children of its dropped calls.
+        Box::pin(self.cancel_abandoned(state, CancelAt::LastMoment)).await?;
         state.activity.run_step(&save.name.clone(), false, self.store_in_order(state, save)).await?;
         self.yield_after_last_step(state).await
     }

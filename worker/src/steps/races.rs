@@ -11,6 +11,7 @@ use windlass_protocol::job::Payload;
 use windlass_protocol::requests::StepKind;
 use windlass_protocol::time::Timestamp;
 
+use super::abandoned::CancelAt;
 use super::activity::let_other_branches_run;
 use super::caught::TYPE_IS_LOST;
 use super::is_inside_step;
@@ -163,7 +164,7 @@ impl JobCtx {
             }
         }
         let _alone = state.committing.lock().await;
-        Box::pin(self.cancel_abandoned(state)).await?;
+        Box::pin(self.cancel_abandoned(state, CancelAt::NextWork)).await?;
         self.save_failures(state, next).await?;
         let Some(value) = new_losses(state) else { return Ok(()) };
         let mut save = self.new_save(RACED_STEP, value);

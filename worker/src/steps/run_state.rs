@@ -1,6 +1,6 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -14,6 +14,7 @@ use windlass_protocol::step::StepFailure;
 use windlass_protocol::time::Timestamp;
 
 use super::CURRENT_STEP;
+use super::abandoned::CancelAt;
 use super::activity::Activity;
 use super::caught::Raised;
 use super::costs::Draw;
@@ -127,7 +128,7 @@ pub(super) struct RunState {
     pub(super) raised: Mutex<BTreeMap<String, Raised>>,
     pub(super) races: Mutex<Races>,
     /// The waits of the dropped calls of `run_all` whose children have yet to be cancelled.
-    pub(super) abandoned: Mutex<BTreeSet<String>>,
+    pub(super) abandoned: Mutex<BTreeMap<String, CancelAt>>,
     /// Held while failures and lost races are saved, so that no new work begins before that.
     pub(super) committing: tokio::sync::Mutex<()>,
     /// A counter that grows with each call of a step or wait, and the notification of each claim of a name.

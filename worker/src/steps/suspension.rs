@@ -6,6 +6,7 @@ use windlass_protocol::requests::{ErrorCode, StepKind, StepView};
 use windlass_protocol::time::Timestamp;
 
 use super::DROP_WAIT;
+use super::abandoned::CancelAt;
 use super::activity::run_wait;
 use super::loops::{note_opened, record_used_name};
 use super::run_state::{RunState, Stored};
@@ -102,6 +103,7 @@ impl JobCtx {
     async fn send_waits(&self, state: &RunState, mut waits: Vec<OpenWait>) -> Result<(), Error> {
         self.warn_of_new_wait(state, &waits);
         Box::pin(self.commit_branch(state, &waits[0].name)).await?;
+        Box::pin(self.cancel_abandoned(state, CancelAt::LastMoment)).await?;
         self.flush_output().await;
         state.finish_check().await;
         let latest = state.order(|order| order.latest);

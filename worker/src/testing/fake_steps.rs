@@ -6,7 +6,7 @@ use windlass_protocol::id::JobId;
 use windlass_protocol::job::Payload;
 use windlass_protocol::requests::ops::{
     Accepted, Done, DrawFromBudget, Drawn, EndedWaits, OpenWait, OutputPages, QueueDeclared, Recipient,
-    SendSignal, ServerTime, SignalMode, StepSaved,
+    SendSignal, ServerTime, SignalMode, StepSaved, is_chosen_key,
 };
 use windlass_protocol::requests::{
     ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
@@ -25,8 +25,8 @@ pub(super) struct FakeSteps {
     /// The number of signals in each series.
     series: HashMap<(JobId, String), u64>,
     closed: HashSet<(JobId, String)>,
-    /// The idempotency keys of each signal and series.
-    keys: HashSet<(JobId, String, String)>,
+    /// The first response for each idempotency key of a signal or series.
+    keys: HashMap<(JobId, String, String), Result<SignalSent, ApiError>>,
     /// The time of the last record. Each has a later one, so that waits end in a fixed order.
     last_at: Timestamp,
     /// The signals that any job gets when it waits for them.
@@ -103,14 +103,22 @@ impl FakeSteps {
         if mode == Append && self.closed.contains(&(id, name.clone())) {
             return Err(ApiError::too_late(TooLate::Ended, "the job has closed this series".to_owned()));
         }
-        if key.is_some_and(|key| !self.keys.insert((id, name.clone(), key))) {
-            return Ok(SignalSent { duplicate: true });
+        let is_event = is_chosen_key(key.as_deref());
+        let receipt = key.map(|key| (id, name.clone(), key));
+        if let Some(sent) = receipt.as_ref().and_then(|receipt| self.keys.get(receipt)) {
+            return sent.clone().map(|_| SignalSent { duplicate: true });
         }
         if mode == Append {
             let number = self.series.entry((id, name.clone())).and_modify(|count| *count += 1).or_insert(1);
             name = format!("{name}#{number}");
         }
-        self.signal(id, name, value)
+        let mut sent = self.signal(id, name, value);
+        if is_event && sent.as_ref().is_ok_and(|sent| sent.duplicate) {
+            let text = "the job already has another signal with this name".to_owned();
+            sent = Err(ApiError::too_late(TooLate::AlreadySignalled, text));
+        }
+        self.keys.extend(receipt.map(|receipt| (receipt, sent.clone())));
+        sent
     }
 
     fn signal(&mut self, id: JobId, name: String, value: Payload) -> Result<SignalSent, ApiError> {

@@ -81,6 +81,8 @@ named_enum! {
         TimedOut = "timed_out",
         /// The job was cancelled. It may still be running or compensating.
         Cancelled = "cancelled",
+        /// The job has another signal with this name, which came with another idempotency key or without one.
+        AlreadySignalled = "already_signalled",
     }
 }
 

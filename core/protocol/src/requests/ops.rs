@@ -47,7 +47,7 @@ pub use results::{EndedJobs, Response};
 pub use schedules::{LastRuns, RunList};
 pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, GENERATED_KEY_PREFIX, JobWoken, OpenWait, Recipient, ResetFailures,
-    SaveValue, SendSignal, SignalMode, StepSaved,
+    SaveValue, SendSignal, SignalMode, StepSaved, is_chosen_key,
 };
 pub use store::StoreStatus;
 pub use table::*;

@@ -12,9 +12,11 @@ use crate::queue::admin::{Attempts, RemovedJob};
 use crate::queue::command::Known;
 use crate::queue::effect::{Refusal, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::requests::ops::is_chosen_key;
 use crate::requests::{StepKind, StepState, TooLate};
 use crate::step::{
-    Receipt, SERIES_ADVANCED, StepAction, StepOptions, StepRecord, StoredSteps, first_signal, names,
+    Receipt, SECOND_SIGNAL, SERIES_ADVANCED, StepAction, StepOptions, StepRecord, StoredSteps, first_signal,
+    names,
 };
 use crate::time::{Now, Timestamp};
 
@@ -51,7 +53,8 @@ pub(super) struct NewSignal {
 }
 
 impl NewSignal {
-    /// Stores the signal with its receipt. Returns 1, 0 for a duplicate, or [`SERIES_ADVANCED`].
+    /// Stores the signal with its receipt. Returns 1, 0 for a duplicate, [`SECOND_SIGNAL`] or
+    /// [`SERIES_ADVANCED`].
     pub(super) fn store(
         self,
         queue: &mut Queue,
@@ -70,16 +73,14 @@ impl NewSignal {
             records.is_for_children = matches!(action, StepAction::Signal { is_from_children: true, .. });
             let target = SignalTarget { known, records: &records, name: &name };
             match action {
-                StepAction::Signal { value, .. } => {
-                    queue.single_signal(now, target, value, &options, fx).map(u64::from)
-                }
+                StepAction::Signal { value, .. } => queue.single_signal(now, target, value, &options, fx),
                 StepAction::Append(value) => queue.append_signal(now, target, value, options.key, fx),
                 _ => Ok(0),
             }
         });
         match (outcome, receipt) {
             (Err(Refusal::NoJob(_) | Refusal::TooLate { .. }), _) if earlier.is_some() => Ok(0),
-            (Ok(count), Some(receipt)) if count != SERIES_ADVANCED && earlier.is_none() => {
+            (Ok(count @ (0 | 1)), Some(receipt)) if earlier.is_none() => {
                 queue.remember_alias(now.wall, receipt.id, id, fx);
                 Ok(count)
             }
@@ -142,7 +143,8 @@ impl Queue {
         Ok(records)
     }
 
-    /// Like [`Queue::signal`], with an idempotency key or for one turn of a loop.
+    /// Like [`Queue::signal`], with an idempotency key or for one turn of a loop. Returns 1, 0 for a
+    /// duplicate, or [`SECOND_SIGNAL`].
     fn single_signal(
         &mut self,
         now: Now,
@@ -150,11 +152,11 @@ impl Queue {
         value: Payload,
         options: &StepOptions,
         fx: &mut EffectsBuilder,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<u64, Refusal> {
         let (id, receipt) =
             (records.owner.job, options.key.as_ref().map(|key| names::signal_receipt(name, key)));
-        if receipt.as_ref().is_some_and(|receipt| self.steps.step_record(records, receipt).is_some()) {
-            return Ok(false);
+        if let Some(earlier) = receipt.as_ref().and_then(|receipt| self.steps.step_record(records, receipt)) {
+            return Ok(if earlier.value.is_some() { SECOND_SIGNAL } else { 0 });
         }
         let (job, state) = self.job_anywhere(&id, &known)?;
         let position = |name| {
@@ -172,14 +174,18 @@ impl Queue {
             });
         }
         let may_run_again = job.has_steps() && (!state.is_final() || state == JobState::Dead);
+        // A held node keeps no idempotency keys, so a repetition of its signal would look like a second one.
+        let is_other_event = is_chosen_key(options.key.as_deref()) && !job.meta().run.has_early_signal(name);
         let is_new =
             self.signal(now, SignalTarget { known, records, name }, value, options.turn.is_some(), fx)?;
         // Store the receipt for a duplicate signal too. Otherwise a repeated request could deliver the signal
         // to the next turn of a loop.
+        let is_second = !is_new && is_other_event;
         if let Some(receipt) = receipt.filter(|_| is_new || may_run_again) {
-            self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
+            let refused = is_second.then(|| Payload::json("\"refused\""));
+            self.put_step(records, &receipt, StepRecord::new(StepState::Saved, refused, now.wall), fx);
         }
-        Ok(is_new)
+        Ok(if is_second { SECOND_SIGNAL } else { is_new.into() })
     }
 
     /// Stores a signal. Returns `false` if the job already has it.

@@ -330,10 +330,17 @@ impl BulkRun {
         self.bulks.change(self.id, |known| *known = view);
     }
 
+    /// A failure hook has the payload and tags of its job, so a repeated cancellation of that job would
+    /// select the hook, and lose its clean-up.
+    fn wants(&self, job: &JobView) -> bool {
+        let is_spared = self.act == BulkAct::Cancel && job.meta.run.ended.is_some();
+        self.act.wants(job, self.began) && (!is_spared || self.filter.names_kind_or_id())
+    }
+
     async fn count(&self) -> Result<(), BulkEnd> {
         let mut pages = self.bulks.registry.pages(&self.filter);
         while let Some(page) = self.next_page(&mut pages).await? {
-            let matched = page.jobs.iter().filter(|job| self.act.wants(job, self.began)).count() as u64;
+            let matched = page.jobs.iter().filter(|job| self.wants(job)).count() as u64;
             self.bulks.change(self.id, |view| {
                 view.scanned += page.scanned;
                 view.matched += matched;
@@ -386,7 +393,7 @@ impl BulkRun {
         let mut pages = self.bulks.registry.pages(&self.filter);
         while let Some(page) = self.next_page(&mut pages).await? {
             let wanted: Vec<JobView> =
-                page.jobs.into_iter().filter(|job| self.act.wants(job, self.began) && is_due(job)).collect();
+                page.jobs.into_iter().filter(|job| self.wants(job) && is_due(job)).collect();
             for some in wanted.chunks(at_once) {
                 tokio::select! {
                     biased;

@@ -10,10 +10,10 @@ use windlass_core::queue::Command;
 use windlass_core::requests::ops::{
     AwaitAny, Done, OpenWait, Recipient, SendSignal, SignalMode, UnknownRequest,
 };
-use windlass_core::requests::{ApiError, ErrorCode, JobView, SignalSent, StepPage, StepView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, SignalSent, StepPage, StepView, TooLate};
 use windlass_core::shown::shown;
 use windlass_core::step::{
-    Receipt, SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal,
+    Receipt, SECOND_SIGNAL, SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal,
 };
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::end_signal_name;
@@ -146,6 +146,12 @@ impl DispatcherParts {
         while stored == SERIES_ADVANCED {
             stored =
                 queue.request(|reply| Command::Step { reply, id, known: None, step: step.clone() }).await?;
+        }
+        if stored == SECOND_SIGNAL {
+            let text = format!(
+                "job {id} already has another signal {name:?}, and reads only the first; use a series for several"
+            );
+            return Err(ApiError::too_late(TooLate::AlreadySignalled, text));
         }
         if let Some(job) = job.filter(|_| *mode == SignalMode::Replace) {
             change_waits(&self.writer, &queue, &job, name, StepAction::Replace(first_signal(name, value)))

@@ -126,15 +126,19 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
     let SignalArgs { id, name, payload, replace, series, turn, idempotency_key, queue, by_key } = args;
     let (value, to) = (value::json_payload(&payload)?, by_key.recipient(id, queue)?);
     let (id, about) = match &to {
-        Recipient::Job(id, _) => (id.to_string(), format!("job {id}")),
-        _ => ("the job".to_owned(), "the job with this unique key".to_owned()),
+        Recipient::Job(id, _) => (Some(id.to_string()), format!("job {id}")),
+        _ => (None, "the job with this unique key".to_owned()),
     };
-    let print = |sent: SignalSent| match sent.duplicate {
-        true => out.line(format!(
-            "{id} already has the signal {}; its first value stays unless you pass --replace",
+    let advice =
+        if idempotency_key.is_some() { "" } else { "; its first value stays unless you pass --replace" };
+    let print = |sent: SignalSent| match (sent.duplicate, &id) {
+        (true, _) => out.line(format!(
+            "{} already has the signal {}{advice}",
+            id.as_deref().unwrap_or("the job"),
             cell(&name)
         )),
-        false => out.line(format!("{id} signalled")),
+        (false, Some(id)) => out.line(format!("{id} signalled")),
+        (false, None) => out.line("signalled"),
     };
     let server = Server::connect(client).await?.about(about);
     let mode = match (series, replace) {

@@ -853,6 +853,8 @@ class Windlass(CeleryHints):
     def cancel_jobs(self, **search: Unpack[SearchOptions]) -> int:
         """Cancels the jobs that `list_jobs` would yield and that have not ended, and returns their number.
 
+        It skips failure hooks unless it names their kind.
+
         It needs an operator's token, and raises `ValueError` without any argument. It waits for the end of the server's
         bulk operation, which is not atomic. If that fails or is cancelled, the error has the code `incomplete`.
         """

@@ -17,7 +17,7 @@ class WindlassError(Exception):
     HTTP status, or 0 without a response.
 
     - `reason` is the code, or a more precise cause such as `database_unavailable`. For a signal that its job will
-      never read, it is `ended`, `timed_out` or `cancelled`.
+      never read, it is `ended`, `timed_out`, `cancelled` or `already_signalled`.
     - `effect` is `"none"` if the request has changed nothing, or else `"unknown"`.
     - `retry` says when another try may succeed: `"soon"`, `"after_outage"`, `"after_room"` or `"never"`.
     """

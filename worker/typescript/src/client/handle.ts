@@ -352,7 +352,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    *
    * @throws {@link SchemaError} if the value does not fit the schema of the signal.
    * @throws {@link WindlassError} with the code `conflict` if the job will never read the signal. Its `reason` is
-   * `ended`, `timed_out` or `cancelled`.
+   * `ended`, `timed_out` or `cancelled`, or `already_signalled` for a second signal with a new `idempotencyKey`.
    */
   signal<Value>(
     signal: SignalType<Value, unknown>,

@@ -26,7 +26,7 @@ export class WindlassError extends Error {
   readonly status: number;
   /**
    * The server's stable name for the cause, which is often the same as `code`. A signal that its job will never read
-   * has the code `conflict` and the reason `ended`, `timed_out` or `cancelled`.
+   * has the code `conflict` and the reason `ended`, `timed_out`, `cancelled` or `already_signalled`.
    */
   declare readonly reason?: string;
   /** With the codes `idempotency_key_reused` and `own_unique_key`: the job that has the key. */

@@ -167,7 +167,8 @@ export class MemoryBackend implements Backend {
 
   #deliver(id: string, signal: Signal, isSeries: boolean): { duplicate: boolean } {
     const { job, steps } = this.#entry(id);
-    const isCleanedUp = job.state === "dead" && job.hook !== undefined;
+    // The signals of a job's children have no idempotency key, and are kept for its retry.
+    const isCleanedUp = job.state === "dead" && job.hook !== undefined && signal.key !== undefined;
     if (UNFINISHED.includes(job.state) && !isCleanedUp)
       return this.#stepsIn(id, UNFINISHED)[isSeries ? "send" : "signal"](signal);
     if (steps?.hasTaken(signal, isSeries)) return { duplicate: true };
@@ -286,6 +287,7 @@ export class MemoryBackend implements Backend {
     const { jobs } = await this.list({ ...search, states: BULK_STATES[act].filter((state) => wanted.includes(state)) });
     let count = 0;
     for (const { id, state } of jobs) {
+      if (act === "cancel" && search.kind === undefined && this.member(id).job.ended) continue;
       // The change of a parent may already have changed its children.
       if (this.member(id).job.state !== state) continue;
       await (act === "retry" ? this.retry(id, undefined, false) : this[act](id));
@@ -321,9 +323,10 @@ export class MemoryBackend implements Backend {
       recorded: { id, queue, unique },
       sent,
       job,
+      steps,
       isPurged,
     } of [...this.entries.values()].reverse()) {
-      if (isPurged || !unique || queue !== wanted.fields.queue) continue;
+      if (isPurged || steps?.onCancel === "woken" || !unique || queue !== wanted.fields.queue) continue;
       if (holdsKey(unique, job.state) && (await uniqueKey(sent)) === key) return id;
     }
     return undefined;

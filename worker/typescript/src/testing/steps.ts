@@ -80,6 +80,8 @@ export class MemorySteps {
   /** The waits and signals. The signals are in the order of their arrival. */
   readonly #waits = new Map<string, Step>();
   readonly #receipts = new Set<string>();
+  /** The receipts of the second signals that were refused. */
+  readonly #refused = new Set<string>();
   /** The highest number that each series has used. */
   readonly #counts = new Map<string, number>();
   /** The waits at which the job is suspended. */
@@ -165,6 +167,8 @@ export class MemorySteps {
   signal(signal: Signal): { duplicate: boolean } {
     const { name, json, key, turn } = signal;
     const receipt = receiptOf(signal, false);
+    const second = (): Error => conflict(`the job already has another signal ${name}`, "already_signalled");
+    if (this.#refused.has(receipt)) throw second();
     if (key && this.#receipts.has(receipt)) return { duplicate: true };
     for (const part of turn?.split(/(?<=:\d+)@/) ?? []) {
       const [loop, number] = part.split(/:(?=\d+$)/);
@@ -176,6 +180,10 @@ export class MemorySteps {
     if (own && this.#endOf(own)?.state === "timed_out")
       throw conflict(`the wait for ${name} has timed out`, "timed_out");
     if (key && own?.state !== "signalled") this.#checkNotInterrupted(name);
+    if (own?.state === "signalled" && key?.startsWith(GENERATED_KEY_PREFIX) === false) {
+      this.#refused.add(receipt);
+      throw second();
+    }
     this.#receipts.add(receipt).add(valueReceiptOf(signal));
     if (own?.state === "signalled") return { duplicate: true };
     const at = this.#stamp();

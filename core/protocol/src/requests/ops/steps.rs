@@ -210,6 +210,11 @@ pub enum SignalMode {
 /// ended, such a signal is recognised by its value, like one without a key.
 pub const GENERATED_KEY_PREFIX: &str = "windlass-call-";
 
+/// Whether the idempotency key of a signal names an event, and not only one call.
+pub fn is_chosen_key(key: Option<&str>) -> bool {
+    key.is_some_and(|key| !key.starts_with(GENERATED_KEY_PREFIX))
+}
+
 /// Sends a signal to a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -341,7 +341,8 @@ class Handle(CeleryHints, Generic[R_co]):
         without one, the same value.
 
         If the job will never read the signal, the error has the code `conflict`, and its `reason` is `ended`,
-        `timed_out` or `cancelled`. A signal that is late for `wait_for_first` is kept.
+        `timed_out` or `cancelled`. It is `already_signalled` for a second signal with a new `idempotency_key`. A signal
+        that is late for `wait_for_first` is kept.
 
         A repeated request, or another call with the same `idempotency_key`, never reaches a later turn of a loop. With
         `turn`, a value of `Job.turn`, the error is `conflict` unless the job is in that turn.

@@ -20,7 +20,7 @@ class KeyHandle:
     |---|---|
     | `True` | the signal is stored |
     | `False` | it is a duplicate. An `idempotency_key` counts for a day, also if a newer job holds the unique key |
-    | `WindlassError` with the code `conflict` | it is too late; `reason` is `ended`, `timed_out` or `cancelled` |
+    | `WindlassError` with the code `conflict` | the job will never read it; `Handle.signal` lists each `reason` |
     | `WindlassError` with the code `not_found` | no job holds the unique key, yet or any more |
 
     With Django's option `outbox`, it waits for committed rows as `Enqueueable.find` does.

@@ -16,6 +16,7 @@ from .._core import has_event_loop, offload, start_thread
 from .._errors import WindlassError, ignoring
 from .._transport import persist
 from .branches import Branch, current_branch, is_aborting_group
+from .caught import CaughtFailures
 from .run import Run
 from .table import Key, StepTable
 from .tasks import tasks_of
@@ -35,6 +36,9 @@ class ChildrenCall:
     lock: threading.Lock = dataclasses.field(default_factory=threading.Lock)
     #: The branches that the handler had when it cancelled the call. It is empty until then.
     branches: set[Branch] = dataclasses.field(default_factory=set)
+    #: Whether a step has failed beside the call. The handler's next steps may only clean up before it raises that
+    #: error, so the children are cancelled only before a suspension or the end of a turn.
+    follows_failure: bool = False
 
     def start(self, request: Callable[[], T]) -> T:
         """Sends the request that starts the batch, unless a cancellation may have overtaken it."""
@@ -49,8 +53,8 @@ class ChildrenCall:
 
 
 class AbandonedChildren:
-    def __init__(self, run: Run, table: StepTable) -> None:
-        self._run, self._table = run, table
+    def __init__(self, run: Run, table: StepTable, caught: CaughtFailures) -> None:
+        self._run, self._table, self._caught = run, table, caught
         #: The cancelled calls whose request has not been confirmed.
         self._unsent: dict[Key, ChildrenCall] = {}
 
@@ -58,18 +62,22 @@ class AbandonedChildren:
     def watching(self, key: Key) -> Iterator[ChildrenCall]:
         """Surrounds a call of `run_all`. A call that repeats a cancelled one needs its children again."""
         self._unsent.pop(key, None)
+        failures = self._caught.total
         try:
             yield (call := ChildrenCall(key))
         except asyncio.CancelledError:
             if not self._is_run_over():
                 call.branches = tasks_of(self._run.job) | {current_branch()}
+                call.follows_failure = self._caught.total > failures
                 self._unsent[key] = call
-                self._send_later(call)
+                if not call.follows_failure:
+                    self._send_later(call)
             raise
 
-    async def go_on(self) -> None:
+    async def go_on(self, *, may_end_turn: bool = False) -> None:
         """Call it before new work of the handler."""
-        if calls := [it for it in self._unsent.copy().values() if not it.is_unwinding()]:
+        due = (it for it in self._unsent.copy().values() if may_end_turn or not it.follows_failure)
+        if calls := [it for it in due if not it.is_unwinding()]:
             await offload(lambda: [*map(self._send, calls)])
 
     def send_all(self) -> None:

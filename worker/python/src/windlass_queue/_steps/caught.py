@@ -45,6 +45,8 @@ class CaughtFailures:
         self._raised: list[_Raised] = []
         #: How often each name has failed in this run. A handler may retry a step in a loop of its own.
         self._counts: collections.Counter[Key] = collections.Counter()
+        #: The number of failures that this run has raised.
+        self.total = 0
 
     def record(self, key: Key, error: Exception, raised: BaseException) -> None:
         """Notes a new failure. Later runs get `error`, and this one gets `raised`."""
@@ -67,6 +69,7 @@ class CaughtFailures:
             others = (tasks := tasks_of(self._run.job) | {*self._branches}) - {current_branch(), scope.owner}
             siblings = {it for it in others if tasks.isdisjoint(joined_by(it))}
             self._counts[key] += 1
+            self.total += 1
             self._raised.append(_Raised(key, error, scope, siblings, is_replayed, is_partial))
 
     def note_call(self, key: Key, branch: Branch) -> None:

@@ -77,9 +77,9 @@ class Steps:
         self.job, self.app, self.flows, self.checks = job, app, job.flows, checks
         self.run, self.table = Run(job, handler), StepTable(job)
         self.order, self.scope = Order(self.run, self.table), self.run.root.current
-        self.abandoned = AbandonedChildren(self.run, self.table)
         self.waits = Waits(self.run, self.table, self.order, self.request, self.store, self._before_suspension)
         self.caught, self.races = CaughtFailures(self.run, self.table, self.waits.branches), Races(self.run, self.table)
+        self.abandoned = AbandonedChildren(self.run, self.table, self.caught)
         #: Held while deferred values are saved, so that no other save passes them.
         self._flushing = threading.Lock()
         job.uses_steps, job.expects_lost_lease, job.on_stop = True, self.run.expects_lost_lease, self.run.notify
@@ -411,7 +411,7 @@ class Steps:
         """
         with await self.run.working():
             # No later run replays a finished turn, so its cancellations must be sent before its end is saved.
-            await self.abandoned.go_on()
+            await self.abandoned.go_on(may_end_turn=True)
             await offload(lambda: self.store(key, plain, forget, **members))
 
     def store(self, key: Key, plain: Any, forget: Collection[Key] | None = None, **members: Any) -> None:

@@ -7,7 +7,7 @@
 from .codec import Codec, Encoded
 from .comparison import is_built_in
 from .iterables import Unreadable, is_validating, try_read_iterators
-from .signals import Signal, encode_for_series, encode_signal, signal_name
+from .signals import GENERATED_KEY_PREFIX, Signal, encode_for_series, encode_signal, signal_name
 from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, hook_signature, signature_of
 from .stored import (
     TIMED_OUT,

@@ -15,7 +15,7 @@ T = TypeVar("T")
 #: The longest idempotency key of a signal that is sent as it is.
 _KEY_BYTES_MAX = 128
 #: Marks the idempotency key of a single call. After the job's end, the server compares such a signal by its value.
-_GENERATED_KEY_PREFIX = "windlass-call-"
+GENERATED_KEY_PREFIX = "windlass-call-"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,7 +62,7 @@ def encode_signal(
     signal: str | Signal[Any], value: object, strict: bool, key: str | None, turn: str | None = None
 ) -> OutgoingSignal:
     check_name(name := signal_name(signal))
-    key = _GENERATED_KEY_PREFIX + uuid.uuid4().hex if key is None else key
+    key = GENERATED_KEY_PREFIX + uuid.uuid4().hex if key is None else key
     if not (isinstance(key, str) and key):
         raise ValueError("idempotency_key must be a string that is not empty")
     if not (key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX):

@@ -35,6 +35,7 @@ from .._execution import Outcome, topic_matches
 from .._quantities import Duration, milliseconds, time_of
 from .._steps import Key
 from .._transactions import CustomTransaction, framework
+from .._values import GENERATED_KEY_PREFIX
 from ._fake_flows import FakeFlows
 from ._fake_jobs import StoredJob
 from ._fake_steps import FakeSteps, conflict
@@ -273,13 +274,16 @@ class Store:
     def signal(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         with self.lock:
             stored, (name, data, key, turn) = self.stored(id, queue), signal
-            if (name, key) in stored.steps.receipts:
-                return False
-            if stored.steps.get(name)["state"] != "signalled":
-                stored.check_reads(name)
-            is_new = stored.steps.signal(name, json.loads(data), self.advanced_ms, turn)
-            stored.steps.receipts.add((name, key))
-            self.wake_if_signalled(stored)
+            if is_new := (name, key) not in stored.steps.receipts:
+                if stored.steps.get(name)["state"] != "signalled":
+                    stored.check_reads(name)
+                is_new = stored.steps.signal(name, json.loads(data), self.advanced_ms, turn)
+                stored.steps.receipts.add((name, key))
+                if not is_new and not key.startswith(GENERATED_KEY_PREFIX):
+                    stored.steps.refused.add((name, key))
+                self.wake_if_signalled(stored)
+            if (name, key) in stored.steps.refused:
+                raise conflict(f"job {id} already has another signal {name!r}", "already_signalled")
             return is_new
 
     def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
@@ -369,7 +373,7 @@ class Store:
         """Several jobs can have the key, because the fake refuses none. The newest one is returned."""
         with self.lock:
             for (_, id), stored in reversed(self._jobs.items()):
-                if holds_key(json.loads(stored.data), stored.view["state"], body):
+                if stored.on_cancel != "woken" and holds_key(json.loads(stored.data), stored.view["state"], body):
                     return id
             return None
 
@@ -471,6 +475,8 @@ class Store:
         count = 0
         with self.lock:
             for view in itertools.chain(*self.pages(search)):
+                if act == "cancel" and search.kind is None and "ended" in view:
+                    continue
                 # The operation skips the jobs in other states, even if a single request could change them.
                 if (act, view["state"]) not in (("cancel", "dead"), ("retry", "ready")):
                     with ignoring("conflict"):

@@ -28,6 +28,8 @@ class FakeSteps:
     is_ordered: bool = False
     #: The names and idempotency keys of the signals so far. The name of a series ends with `#`.
     receipts: set[tuple[str, str]] = dataclasses.field(default_factory=set)
+    #: The receipts of the second signals that were refused.
+    refused: set[tuple[str, str]] = dataclasses.field(default_factory=set, init=False)
     #: The highest number that each series has used.
     _counts: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
     _last_time: float = 0

@@ -57,7 +57,8 @@ class Handlers:
 
     def has_hook(self, queue: str, kind: str) -> bool:
         def is_declared() -> bool:
-            return any(kind in app._declarations.hooks for app in self.apps())
+            owners = [app for app, _ in self._matches(queue, kind)] or self.apps()
+            return any(kind in app._declarations.hooks for app in owners)
 
         if is_declared() and len(self._matches(queue, kind)) > 1:
             gc.collect()  # The hook may belong to an object of an earlier test.

@@ -33,6 +33,11 @@ export class AbortedCalls {
   readonly #run: StepRun;
   /** The cancellations that the server has not confirmed. */
   readonly #due = new Map<Operation, () => Promise<void>>();
+  /**
+   * The aborted calls beside which a step has failed. The handler's next steps may only clean up before it throws that
+   * error, so their children are cancelled only before a suspension or the end of a turn.
+   */
+  readonly #held = new WeakSet<Operation>();
   #sending: Promise<void> | undefined;
 
   constructor(run: StepRun) {
@@ -60,9 +65,11 @@ export class AbortedCalls {
   }
 
   /** Cancels the children of the aborted calls. Throws instead if the run is ending. */
-  flush(): Promise<void> {
+  flush(includesHeld = false): Promise<void> {
+    if (includesHeld) for (const operation of this.#due.keys()) this.#held.delete(operation);
     const sendAll = async (): Promise<void> => {
       for (const [operation, send] of this.#due) {
+        if (this.#held.has(operation)) continue;
         // As a running wait, it holds back other outcomes, which would overtake the calls that wait for it.
         await this.#run.track({ ...operation }, send);
         this.#due.delete(operation);
@@ -84,6 +91,7 @@ export class AbortedCalls {
     // No later run replays a turn that has ended.
     const isReplayed = !operation.turn?.hasEnded;
     operation.turn?.used.steps.add(name);
+    if (run.caught.hasFailedBeside(operation)) this.#held.add(operation);
     this.#due.set(operation, async () => {
       await checked;
       await starting?.catch(() => {});

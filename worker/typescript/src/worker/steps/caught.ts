@@ -74,6 +74,11 @@ export class CaughtFailures {
     return (this.#byName.get(name)?.calls ?? 0) + 1;
   }
 
+  /** Returns whether a step has failed while this call was pending. */
+  hasFailedBeside(operation: Operation): boolean {
+    return [...this.#byName.values()].some(({ siblings }) => siblings.has(operation));
+  }
+
   noteWait(): void {
     for (const caught of this.#byName.values()) caught.hasWaited = true;
   }

@@ -89,7 +89,7 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   // complete.
   if (run.job.canNoticeStop) run.job.throwIfStopped();
   // No later run replays this turn, so none would cancel the children of its aborted calls.
-  if (!run.aborted.isEmpty) await run.aborted.flush();
+  while (!run.aborted.isEmpty) await run.aborted.flush(true);
   const done = next === undefined || next === null;
   if (!done && turn.keptSignal !== undefined) {
     const cause = `every turn of ${operation.label} would get the signal ${quote(turn.keptSignal)} again, because a wait outside of the turn has that name`;

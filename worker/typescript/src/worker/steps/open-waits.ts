@@ -188,7 +188,7 @@ export class OpenWaits {
       : Math.max(run.values.unreached("waits") ? DOUBT_MS_MAX : 0, run.lateCalls.allowedMs);
     if (!this.#hasPassed(Math.max(this.otherWork.allowedMs, replayMs))) return false;
     if (run.aborted.isEmpty) this.#send(waits);
-    else run.aborted.flush().catch((error) => this.rejectAll(error));
+    else run.aborted.flush(true).catch((error) => this.rejectAll(error));
     return true;
   }
 
