@@ -167,7 +167,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Prefixes of keys that are composed at run time.
-    const BUILT: [&str; 16] = [
+    const BUILT: [&str; 17] = [
         "firings.",
         "runs.",
         "state.",
@@ -184,6 +184,7 @@ mod tests {
         "settings.",
         "source.",
         "retention.",
+        "waiting_for.",
     ];
 
     /// All string literals in templates and source files.
