@@ -90,11 +90,6 @@ pub(super) fn find(tester: &mut RandomTester) -> Result<()> {
     };
     let (kind, key) = (tester.dice.pick(&KINDS), tester.dice.pick(&["k0", "k1", "r0"]));
     let request = ops::FindJob { queue: tester.queue_with(JobState::Ready)?, job: keyed(kind, key) };
-    let signal = json!({"queue": request.queue, "kind": kind, "unique": {"key": key}, "name": "go"});
-    http::send(
-        tester,
-        &Call::new("POST /api/v1/jobs/signal", &[]).json(&signal).header("Idempotency-Key", key),
-    )?;
     if let Some(found) = look(tester, request)? {
         let has_key = found.unique().is_some_and(|unique| unique.key.as_deref() == Some(key));
         ensure!(has_key && found.kind == kind, "the key {key} of {kind} finds {found:?}");
@@ -109,6 +104,9 @@ pub(super) fn find(tester: &mut RandomTester) -> Result<()> {
         look(tester, request.clone())?.map(|job| job.id) == Some(jobs[0].id),
         "the key does not find its job"
     );
+    let signal = json!({"queue": queue, "kind": "probe", "unique": {"key": "probe"}, "name": "go"});
+    let call = Call::new("POST /api/v1/jobs/signal", &[]).json(&signal);
+    http::send(tester, &call.header("Idempotency-Key", key))?;
     // A request that is repeated after a fail-over finds the job cancelled already.
     let _ = tester.ask(ops::CancelJob { id: jobs[0].id, queue: Some(queue) })?;
     ensure!(look(tester, request)?.is_none(), "a cancelled job still holds its key");

@@ -73,8 +73,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["dead jobs stay"],
         edits: &[Edit {
             file: "queue/admin.rs",
-            find: "self.erase(place, &job, End::Deleted, fx);\n                count += 1;",
-            plant: "self.erase(place, &job, End::Deleted, fx);\ncount += u64::from(!PLANTED);",
+            find: "report_deleted_run(&job, fx);\n                count += 1;",
+            plant: "report_deleted_run(&job, fx);\ncount += u64::from(!PLANTED);",
         }],
     },
     Plant {

@@ -188,7 +188,7 @@ pub const PLANTS: &[Plant] = &[
  name: "workflow-suspension-forgets-a-wait",
  bug: "A job that is suspended at three waits is not woken by the last one.",
  caught_by: &["suspended jobs wake"],
- edits: &[Edit { file: "queue/steps/waits.rs", find: "set_awaited(waits)", plant: "set_awaited(if waits.len() > 2 && PLANTED { &waits[..2] } else { waits })" }],
+ edits: &[Edit { file: "queue/steps/waits.rs", find: "set_awaited(waits,", plant: "set_awaited(if waits.len() > 2 && PLANTED { &waits[..2] } else { waits }," }],
  },
  Plant {
         name: "workflow-deadline-moves",
