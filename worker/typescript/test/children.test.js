@@ -1,4 +1,4 @@
-// What the conformance scenarios cannot say about `runAll`: its errors, its option `signal`, and changed children.
+// Tests the parts of `runAll` without a conformance scenario: its errors, its option `signal`, and changed children.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";

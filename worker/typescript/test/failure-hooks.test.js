@@ -1,4 +1,4 @@
-// What the conformance scenarios cannot say about `onFailure`: its arguments, schemas and declaration.
+// Tests the parts of `onFailure` without a conformance scenario: its arguments, schemas and declaration.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";

@@ -91,7 +91,7 @@ pub struct OpenWait {
     /// Waits for the first of up to 16 signals. The value is then `{"signal", "value"}`.
     #[serde(default)]
     pub signals: Vec<String>,
-    /// What the job's `waiting_for` shows: `signal`, which is the default, `sleep` or `step_retry`.
+    /// The wait's type in the job's `waiting_for`: `signal`, which is the default, `sleep` or `step_retry`.
     #[serde(default, rename = "type", skip_serializing_if = "WaitType::is_signal")]
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub purpose: WaitType,
