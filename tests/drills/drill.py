@@ -14,7 +14,7 @@ from servers import Servers, Violation, until
 from workers import LANGUAGES, Workers
 
 #: The effects that a job of each kind has had when it succeeds.
-EFFECTS = {"send": ["send"], "order": ["reserve", "charge", "ship"], "block": ["block"]}
+EFFECTS = {"send": ["send"], "order": ["reserve", "charge", "ship"], "block": ["block"], "ask": ["ask"]}
 
 
 class Drill:

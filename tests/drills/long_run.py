@@ -1,11 +1,13 @@
 """Runs the shop at a steady load with an incident every few minutes, and checks that nothing grows.
 
-Alerts are sent, jobs emit output, and a single server has a continuous backup, which must be complete at the end.
-Afterwards it restarts the servers with a clock a year ahead, and checks that everything has expired. Exits with 1 if
-a check fails, and then keeps its logs, its ledger and its measurements.
+The store is encrypted, alerts are sent, jobs emit output and draw from a budget, and customers are erased. A single
+server has a continuous backup, which must be complete at the end. Afterwards it restarts the servers with a clock a
+year ahead, and checks that everything has expired. Exits with 1 if a check fails, and then keeps its logs, its ledger
+and its measurements.
 """
 
 import argparse
+import collections
 import contextlib
 import itertools
 import os
@@ -20,6 +22,7 @@ from pathlib import Path
 
 from census import census, leftovers
 from drill import Drill
+from erasures import Erasures
 from incidents import INCIDENTS
 from levels import Levels
 from servers import Node, Violation, until
@@ -52,22 +55,22 @@ def restore_backup(drill: Drill, binary: Path, directory: Path) -> list[str]:
     # A stop sends the remaining changes.
     server.process.terminate()
     server.process.wait()
-    result = servers.command("backup", str(restored), "--from", str(servers.backup))
+    result = servers.command("backup", str(restored), "--from", str(servers.backup), *servers.keys)
     server.start()
     servers.request("POST", f"/jobs/{last['id']}/cancel")
     if result.returncode != 0:
         return [f"the restore has failed: {result.stdout}{result.stderr}"]
-    copy = Node(binary, directory, "restored", ["--data-dir", str(restored)])
+    copy = Node(binary, directory, "restored", ["--data-dir", str(restored), *servers.keys])
     try:
         return [] if copy.request("GET", f"/jobs/{last['id']}", None) else ["the restored server does not answer"]
     finally:
         copy.kill()
 
 
-def restart_a_year_ahead(drill: Drill) -> list[str]:
+def restart_a_year_ahead(drill: Drill, erasures: Erasures) -> list[str]:
     """Returns what is left in the store and should have expired."""
     drill.workers.close()
-    before = census(drill.servers.owner())
+    before, erased = census(drill.servers), len(erasures.states())
     # The command would stay the parent of the server, so only its variables are used.
     library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
     # The id of a dead job is remembered from the time of its deletion, so it expires only at the second restart.
@@ -81,19 +84,22 @@ def restart_a_year_ahead(drill: Drill) -> list[str]:
         # A server holds its deletions after such a jump.
         drill.servers.succeed("clock", "accept", "--yes")
         with contextlib.suppress(Violation):
-            until("everything has expired", lambda: not leftovers(census(drill.servers.owner())))
-    after = census(drill.servers.owner())
+            until("everything has expired", lambda: not leftovers(census(drill.servers), erased))
+    after = census(drill.servers)
     print(f"records: {before.total()} at the end, {after.total()} a year later", flush=True)
-    return leftovers(after)
+    print(f"erasures: {dict(collections.Counter(erasures.states()))}", flush=True)
+    unfinished = [f"an erasure is still {state}" for state in {*erasures.states()} - {"in_backup", "done"}]
+    return leftovers(after, erased) + unfinished
 
 
 def run(directory: Path, options: argparse.Namespace) -> list[str]:
     with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
         binary = options.binary.resolve()
-        drill = Drill(stack, binary, directory, {"cluster" if options.cluster else "backup"}, options.seed)
+        drill = Drill(stack, binary, directory, {"encryption", "cluster" if options.cluster else "backup"}, options.seed)
         stop = threading.Event()
         load, levels = SteadyLoad(drill, options.seed), Levels(drill.servers, directory / "levels.csv")
-        tasks = (load.enqueue, load.place_orders, load.follow, levels.measure)
+        erasures = Erasures(drill)
+        tasks = (load.enqueue, load.place_orders, load.follow, erasures.run, levels.measure)
         running = [threads.submit(task, stop) for task in tasks]
         for task in running:
             task.add_done_callback(lambda _: stop.set())  # A task ends early only if it fails.
@@ -103,11 +109,11 @@ def run(directory: Path, options: argparse.Namespace) -> list[str]:
             stop.set()
         for task in running:
             task.result()
-        findings = levels.check() + load.check()
+        findings = levels.check() + load.check() + erasures.findings
         print(f"alerts: {len(drill.servers.receiver.messages)} messages", flush=True)
         if not options.cluster:
             findings += restore_backup(drill, binary, directory)
-        return findings + restart_a_year_ahead(drill)
+        return findings + restart_a_year_ahead(drill, erasures)
 
 
 def main() -> int:

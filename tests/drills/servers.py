@@ -114,7 +114,7 @@ class Node:
 class Servers:
     def __init__(self, stack: contextlib.ExitStack, binary: Path, directory: Path, needs: set[str]) -> None:
         self.nodes: list[Node] = []
-        self._binary = binary
+        self.binary = binary
         self.receiver = Receiver()
         stack.callback(self.receiver.shutdown)
         self.disk = directory / "disk"
@@ -135,9 +135,17 @@ class Servers:
             self.postgres.start()
             stack.callback(self.postgres.kill)
             stores = [["--store", self.postgres.url]] * 3
-        for number, flags in enumerate(stores, 1):
+        #: The flags that open the store and its backups.
+        self.keys: list[str] = []
+        if "encryption" in needs:
+            keys = directory / "keys"
+            keys.touch(0o600)
+            keys.write_bytes(subprocess.check_output([binary, "store", "key"]))
+            self.keys = ["--encryption-keys-file", str(keys)]
+        for number, store in enumerate(stores, 1):
             seed = ["--seed", f"127.0.0.1:{self.nodes[0].gossip}"] if self.nodes else []
-            self.nodes.append(Node(binary, directory, f"n{number}", [*flags, *seed, "--alert-url", self.receiver.url]))
+            flags = [*store, *self.keys, *seed, "--alert-url", self.receiver.url]
+            self.nodes.append(Node(binary, directory, f"n{number}", flags))
             stack.callback(self.nodes[-1].kill)
 
     def request(self, method: str, path: str, body: Any = None) -> Any:
@@ -152,7 +160,7 @@ class Servers:
     def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs the command line against all nodes."""
         servers = ",".join(f"127.0.0.1:{node.native}" for node in self.nodes)
-        command = [str(self._binary), *arguments, "--server", servers]
+        command = [str(self.binary), *arguments, "--server", servers]
         return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     def succeed(self, *arguments: str) -> str:

@@ -1,4 +1,4 @@
-"""The shop's worker in Python. The other languages have the same jobs, except for `fulfil`.
+"""The shop's worker in Python. The other languages have the same jobs, except for `ask` and `fulfil`.
 
 Each of the common handlers appends its effects to the ledger, one line each: the job's id, the effect and the process id.
 """
@@ -10,9 +10,11 @@ import time
 import urllib.request
 from typing import NoReturn
 
-from windlass_queue import TIMED_OUT, Retry, StepFailed, Windlass, current_job
+from windlass_queue import TIMED_OUT, Retry, StepFailed, Windlass, current_job, with_cost
 
 jobs = Windlass()
+# The steady load sends three calls at once, so one of them waits.
+provider = jobs.budget("provider", {"tokens": "200/300ms"}, per_group={"tokens": "1000/min"})
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -37,6 +39,15 @@ def send(ms: int) -> None:
 def order(ms: int) -> None:
     for name in ("reserve", "charge", "ship"):
         current_job().step(name, work, ms / 3, name)
+
+
+@jobs.job(kind="ask", queue="python")
+def ask(ms: int) -> None:
+    def call() -> None:
+        work(ms, "ask")
+        current_job().used(tokens=ms)
+
+    current_job().step("ask", with_cost(call, provider, tokens=100))
 
 
 @jobs.job(kind="block", queue="python")

@@ -10,16 +10,22 @@ import uuid
 from typing import Any
 
 from drill import EFFECTS, Drill
-from orders import QUEUE, Orders
+from orders import Orders
 from servers import until
 from workers import LANGUAGES
 
-#: How long jobs, workflows and messages are kept.
+#: How long workflows, messages and the jobs without the default retention are kept.
 RETENTION_MS = 600_000
+#: The retention of each language's queue. Python reaches its size within the first hour, and Rust has the default.
+RETENTIONS = {
+    "python": {"dead_ms": RETENTION_MS, "max_bytes": 2 << 20},
+    "typescript": dict.fromkeys(("succeeded_ms", "cancelled_ms", "dead_ms"), RETENTION_MS),
+    "rust": {"dead_ms": RETENTION_MS},
+}
 SECONDS_BETWEEN_ORDERS = 120
 SECONDS_BETWEEN_FOLLOWS = 3
 #: The jobs for each language in one second, besides a workflow and a message.
-KINDS = ["send"] * 8 + ["order"]
+KINDS = {language: ["send"] * 8 + ["order"] + ["ask"] * 3 * (language == "python") for language in LANGUAGES}
 
 
 class SteadyLoad:
@@ -30,9 +36,7 @@ class SteadyLoad:
         self._confirmed: dict[str, str] = {}
         self._findings: list[str] = []
         drill.retention_ms = RETENTION_MS
-        retention = dict.fromkeys(("succeeded_ms", "cancelled_ms", "dead_ms"), RETENTION_MS)
-        self._request("PATCH", "/queue-defaults", {"retention": retention})
-        for queue in (*LANGUAGES, QUEUE):
+        for queue, retention in RETENTIONS.items():
             self._request("PATCH", f"/queues/{queue}/settings", {"retention": retention})
         self._request("PUT", "/streams/events", {"topics": ["events.#"], "max_age_ms": RETENTION_MS})
         for language in LANGUAGES:
@@ -54,7 +58,7 @@ class SteadyLoad:
         due = time.monotonic()
         for language in itertools.cycle(LANGUAGES):
             for queue in LANGUAGES:
-                jobs = [self._job(queue, kind) for kind in KINDS]
+                jobs = [self._job(queue, kind) for kind in KINDS[queue]]
                 self._request("POST", "/jobs/batch", {"jobs": jobs})
                 self._confirmed |= {job["id"]: job["kind"] for job in jobs}
             send = self._drill.job(language, "send", 10)
