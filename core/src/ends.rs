@@ -1,6 +1,8 @@
 //! Defines the end records, through which queues tell the coordinator of [workflows](crate::workflow) how
 //! their jobs have ended.
 
+mod held_hook;
+
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
@@ -10,6 +12,8 @@ use crate::store::keys::{QueueNo, region};
 use crate::store::versioned::{decode, encode};
 use crate::store::{Epoch, ReadError, Write};
 use crate::time::Timestamp;
+
+pub use self::held_hook::HeldHook;
 
 /// The prefix of the keys of end records.
 pub(crate) const PREFIX: [u8; 2] = [region::WORKFLOWS, b'e'];

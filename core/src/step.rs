@@ -101,6 +101,12 @@ pub enum StepAction {
     WakeOnCancel(Token),
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
+    /// Allows a dead job to be retried after its failure hook. The reply is `Done(1)`, or `Done(0)` if
+    /// nothing kept it from that.
+    Reopen,
+    /// Starts a failure hook that has waited for the children of its job. The reply is `Done(1)`, or
+    /// `Done(0)` if it no longer waits.
+    ReleaseHook,
     /// Wakes a job whose handler has called a step or wait after the suspension. The reply is `Done(1)`, or
     /// `Done(0)` if the job is not suspended.
     LateCall,

@@ -40,4 +40,4 @@ pub use round::{
 pub use validate::{check_addition, check_options, check_spec};
 pub use windlass_protocol::workflow::*;
 
-pub use crate::ends::EndRecord;
+pub use crate::ends::{EndRecord, HeldHook};

@@ -56,7 +56,7 @@ __all__ = ["Client", "Dead", "Job", "ResultLost", "Snooze", "StaleLease", "Throt
 VERSION = "windlass-python/2"
 #: Maximum number of leases that the server accepts in one heartbeat.
 HEARTBEAT_LEASES_MAX = 1_000
-#: Maximum delay, in seconds, between two tries to report an outcome. A restarted server waits only three seconds for
+#: Maximum delay, in seconds, between two tries to report an outcome. A restarted server waits only one lease for
 #: its workers.
 REPORT_PAUSE_MAX = 1.0
 #: How long a stopped worker waits for reports in flight, in seconds.

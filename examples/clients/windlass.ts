@@ -33,7 +33,7 @@ const VERSION = "windlass-typescript/2";
 /** Maximum number of leases that the server accepts in one heartbeat. */
 const HEARTBEAT_LEASES_MAX = 1_000;
 /**
- * Maximum delay between two tries to report an outcome. A restarted server waits only three seconds for its workers.
+ * Maximum delay between two tries to report an outcome. A restarted server waits only one lease for its workers.
  */
 const REPORT_PAUSE_MS_MAX = 1_000;
 /** How long a stopped worker waits for reports in flight. */

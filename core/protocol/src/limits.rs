@@ -58,6 +58,8 @@ pub const THROTTLE_MS_MAX: u64 = 24 * 3_600 * 1_000;
 pub const KIND_LIMITS_MAX: usize = 1_000;
 /// The maximum number of job kinds with a failure hook in one queue.
 pub const HOOKS_MAX: usize = 1_000;
+/// The longest time for which a failure hook waits for the children of its job, in milliseconds.
+pub const HOOK_WAIT_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The maximum number of groups with waiting jobs in one queue. Each takes about 100 bytes of memory. While
 /// the limit is reached, jobs for new groups are refused.
 pub const GROUPS_MAX: usize = 2_000_000;

@@ -65,6 +65,11 @@ impl Queue {
                     return Err(Refusal::WrongState { id, state, advice });
                 }
             }
+            JobState::Dead if self.job_anywhere(&id, &known)?.0.meta().run.is_closed => {
+                let advice = "its failure hook may have undone its saved steps; enqueue a new job, or if the \
+                              steps still hold, use `windlass job retry --despite-hook`";
+                return Err(Refusal::WrongState { id, state, advice });
+            }
             _ => {}
         }
         let key = self.key_to_reacquire(now.wall, &id, known.as_deref())?;
@@ -177,7 +182,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         let mut count = 0;
-        for stored in dead {
+        for stored in dead.into_iter().filter(|stored| !stored.job.meta().run.is_closed) {
             self.split_batch(fx);
             // A job stays dead if another job has taken its unique key in the meantime.
             let Ok(key) = self.key_to_reacquire(now.wall, &stored.job.id, Some(&stored)) else { continue };
@@ -298,6 +303,10 @@ impl Queue {
             matches!(job.past.as_ref().and_then(|it| it.ended), Some((JobState::Cancelled, _)));
         if was_cancelled && job.meta().run.skips_hook {
             job.meta_mut().run.skips_hook = false;
+        }
+        // A closed job is still woken to compensate.
+        if job.meta().run.is_closed {
+            job.meta_mut().run.is_closed = false;
         }
         if let Some(options) = &mut job.options
             && options.expires_at.is_some_and(|at| at <= now.wall)

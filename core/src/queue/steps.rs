@@ -18,6 +18,7 @@ use super::JobWarning;
 use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
+use super::ended::hooks;
 use super::machine::{EffectsBuilder, Queue};
 use super::running::leases::Lease;
 use crate::id::{JobId, RequestId};
@@ -58,6 +59,8 @@ impl Queue {
                 Reply::Done(1)
             }
             StepAction::LateCall => Reply::Done(self.wake_for_late_call(now, id, known, &name, fx)?.into()),
+            StepAction::Reopen => Reply::Done(hooks::reopen(self, now, id, known, fx)?.into()),
+            StepAction::ReleaseHook => Reply::Done(hooks::release(self, now, id, known, fx)?.into()),
             StepAction::Withdraw(token, reason) => self.withdraw(now, id, token, reason, fx)?,
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
             StepAction::AwaitRoom { bytes } => {

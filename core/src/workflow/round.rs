@@ -108,6 +108,8 @@ pub struct RoundPlan {
     pub commands: VecDeque<WorkflowCommand>,
     /// The chores.
     pub chores: Vec<Chore>,
+    /// Whether the round has cancelled the children of a job for its compensation or its failure hook.
+    pub has_undone_jobs: bool,
     /// The changed workflows that are not running.
     pub stopped: Vec<WorkflowId>,
     /// The bookmarks for the next round.

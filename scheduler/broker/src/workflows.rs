@@ -4,10 +4,12 @@
 //! - `coordinator` is the task that plans and commits one round at a time.
 //! - `chores` cancels and retries the jobs of a workflow, and signals its parent.
 //! - `groups` passes groups on to children, and refuses jobs that an ordered group would block for ever.
+//! - `hooks` starts the failure hooks that have waited for children.
 
 mod chores;
 mod coordinator;
 mod groups;
+mod hooks;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -401,14 +403,15 @@ impl Workflows {
         self.find(&id.to_string()).await
     }
 
-    /// Runs a round, and returns whether the workflows had no work left: no end to count, no node to start,
-    /// and no chore.
+    /// Runs a round, and returns whether the workflows had no work left: no end to count, no node or hook to
+    /// start, and no chore.
     pub(crate) async fn is_idle(&self) -> Result<bool, ApiError> {
         let commits = || self.inbox().commits.load(Ordering::SeqCst);
         // In this order, a chore is seen either here or as the commit that has started it.
         let (before, had_chores) = (commits(), !lock(&self.inbox().chores).is_empty());
         self.call::<Done>(WorkflowCommand::CountEnds).await?;
-        Ok(!had_chores && commits() == before)
+        let has_started_hooks = self.release_hooks().await?.has_started;
+        Ok(!had_chores && !has_started_hooks && commits() == before)
     }
 
     /// Waits until a workflow stops running or the timeout has passed, and returns it in either case.

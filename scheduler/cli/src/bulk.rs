@@ -85,9 +85,8 @@ pub struct ActOptions {
     /// Return immediately, while the operation continues on the server
     #[arg(long)]
     detach: bool,
-    /// With retry, run the step again whose saved failure has made a job dead
-    #[arg(long)]
-    reset_failure: bool,
+    #[command(flatten)]
+    repairs: super::job::steps::Repairs,
 }
 
 /// Runs `windlass bulk`.
@@ -133,8 +132,8 @@ pub(super) async fn act(
     args: ActOptions,
     out: Output,
 ) -> Result<(), CliError> {
-    if args.reset_failure && act != BulkAct::Retry {
-        return Err(CliError::usage("--reset-failure applies only to a retry"));
+    if !args.repairs.is_empty() && act != BulkAct::Retry {
+        return Err(CliError::usage("--reset-failure and --despite-hook apply only to a retry"));
     }
     let read =
         Filter::parse(filter).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {filter}")))?;
@@ -164,9 +163,7 @@ pub(super) async fn act(
         // jobs that arrived later.
         (spec.filter, confirmed) = (counted.filter, counted.matched);
     }
-    if args.reset_failure {
-        super::job::steps::reset_failures(server, spec.filter.clone(), out).await?;
-    }
+    args.repairs.apply(server, &spec.filter, out).await?;
     let started = server.call(BulkSpec { dry_run: false, ..spec }).await?;
     if args.detach {
         return show(&started, out);
@@ -239,7 +236,7 @@ fn progress(view: &BulkView) -> String {
             match view.skipped {
                 0 => text,
                 skipped => format!(
-                    "{text}, {} skipped because they had changed in the meantime",
+                    "{text}, {} skipped because they had changed in the meantime or were refused",
                     output::count(skipped)
                 ),
             }

@@ -37,7 +37,11 @@ async fn reset_deletes_the_saved_panic_that_made_jobs_dead_but_no_caught_failure
     fix.store(true, Ordering::Release);
     for (filter, count) in [("kind:other", 0), ("kind:k", 20), ("kind:k", 0)] {
         assert_eq!(
-            client.call(ResetFailures { filter: filter.to_owned(), cursor: None }).await.unwrap().count,
+            client
+                .call(ResetFailures { filter: filter.to_owned(), cursor: None, hooks: false })
+                .await
+                .unwrap()
+                .count,
             count
         );
     }

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use windlass_tests::api::{Leased, text};
 
-use super::{ApiServer, MIB, assert_mentions};
+use super::parents::children;
+use super::{ApiServer, HOUR_MS, MIB, assert_mentions, counts};
 
 const HOOK: &str = "order.failed";
 
@@ -129,6 +130,110 @@ fn dead_job_refuses_signals_from_its_hook_until_its_retry() {
     api.post(&format!("{}/retry", order.path()));
     order.signal("paid", &json!(2));
     assert_eq!(api.take("order").wait("paid", None)["value"], 2);
+}
+
+#[test]
+fn job_with_steps_is_retried_after_its_hook_only_on_request() {
+    let mut api = with_hook(&[]);
+    let order = api.running_job("order", json!({}));
+    order.save("charge", json!(1));
+    order.die("no parcel");
+    api.take(HOOK).ack(Value::Null);
+    let (path, id) = (order.path(), text(&order.job["id"]).to_owned());
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
+
+    assert_mentions(
+        &api.refused(&format!("POST {path}/retry"), &Value::Null, "conflict"),
+        &["--despite-hook"],
+    );
+    assert_eq!(api.post("/queues/default/dead/retry")["count"], 0);
+    assert_mentions(&api.command("bulk retry kind:order --reset-failure --yes"), &["1 skipped"]);
+    assert_eq!(api.get(&path)["state"], "dead");
+
+    api.command(&format!("job retry {id} --despite-hook"));
+    assert_eq!(api.get(&format!("{path}/steps"))["steps"][0]["name"], "charge");
+    api.take("order").die("still no parcel");
+    api.refused(&format!("POST {path}/retry"), &Value::Null, "conflict");
+    api.command("bulk retry kind:order --despite-hook --yes");
+    assert_eq!(api.get(&path)["state"], "ready");
+}
+
+#[test]
+fn dead_compensation_is_retried_after_its_hook() {
+    let api = with_hook(&["--test"]);
+    let order = api.running_job("order", json!({}));
+    order.report("wake-on-cancel", json!({}));
+    api.post(&format!("{}/cancel", order.path()));
+    order.report("release", json!({}));
+    api.take("order").die("the refund has failed");
+    assert_eq!(waiting_hooks(&api), 1);
+    assert_eq!(api.post(&format!("{}/retry", order.path()))["state"], "ready");
+}
+
+/// Ends an order while one of its two children runs. Returns the path of its hook, and that child.
+fn end_beside_a_child(api: &ApiServer, dies: bool) -> (String, Leased) {
+    let order = api.running_job("order", json!({}));
+    let name = text(&api.ok("POST /workflows", &children(&order, "success"))["id"]).to_owned();
+    api.add(&name, "jobs", 0..2);
+    let child = api.take("member");
+    if dies {
+        order.die("no stock");
+    } else {
+        order.wait("thumbs", None);
+        api.post(&format!("{}/cancel", order.path()));
+    }
+    api.until(&child.path(), |child| child["cancel_requested"] == true);
+    api.until(&format!("/workflows/{name}"), |it| counts(it, "jobs")[3] == 1);
+    (format!("/jobs/{}", text(&order.view()["hook"])), child)
+}
+
+#[test]
+fn hook_starts_when_the_children_of_its_job_have_stopped() {
+    for dies in [true, false] {
+        let api = with_hook(&["--test"]);
+        let (hook, child) = end_beside_a_child(&api, dies);
+        api.advance(0);
+        assert_eq!(api.get(&hook)["reason"], "waits until the children of its job have stopped");
+        child.ack(Value::Null);
+        assert_eq!(api.take(HOOK).path(), hook);
+    }
+}
+
+#[test]
+fn waiting_hook_survives_a_crash() {
+    let mut api = with_hook(&[]);
+    let (hook, child) = end_beside_a_child(&api, true);
+    let (path, report) = (child.path(), child.with_lease(json!({})));
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
+    assert_eq!(api.get(&hook)["state"], "scheduled");
+    api.ok(&format!("POST {path}/release"), &report);
+    assert_eq!(api.take(HOOK).path(), hook);
+}
+
+#[test]
+fn hook_waits_for_a_day_at_most_and_is_not_started_again() {
+    let api = with_hook(&["--test"]);
+    let order = api.running_job("order", json!({}));
+    let name = text(&api.ok("POST /workflows", &children(&order, "success"))["id"]).to_owned();
+    api.add(&name, "jobs", 0..1);
+    let child = api.take("member");
+    child.report("wake-on-cancel", json!({}));
+    order.die("no stock");
+    api.advance(0);
+    child.report("release", json!({}));
+    api.take("member").die("the compensation has failed");
+    api.advance(23 * HOUR_MS);
+    assert_eq!(waiting_hooks(&api), 0);
+    api.advance(HOUR_MS);
+    let hook = api.take(HOOK);
+    hook.die("broken");
+
+    api.post(&format!("{}/retry", child.path()));
+    api.take("member").ack(Value::Null);
+    api.advance(0);
+    assert_eq!(hook.view()["state"], "dead");
 }
 
 #[test]

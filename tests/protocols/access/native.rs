@@ -290,7 +290,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (signal(ops::SignalMode::Append), "pwoa"),
         (signal(ops::SignalMode::Replace), "pwoa"),
         (ops::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }.into(), "oa"),
-        (ResetFailures { filter: String::new(), cursor: None }.into(), "oa"),
+        (ResetFailures { filter: String::new(), cursor: None, hooks: false }.into(), "oa"),
         (EmitOutput { lease: lease.clone(), index: None, events: Vec::new() }.into(), "wa"),
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into(), "pwvoa"),
         (GetTime.into(), "pwvoa"),

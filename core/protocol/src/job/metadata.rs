@@ -246,6 +246,8 @@ fields! {
         /// Whether the job's cancellation starts no failure hook, because the job was terminated, replaced or
         /// already dead.
         skips_hook: bool = "windlass-skips-hook", free: 1;
+        /// Whether the job is dead and must not be retried, because its failure hook may undo its steps.
+        is_closed: bool = "windlass-closed", free: 1;
         /// The job's latest failure hook. In a hook, it is the one before it.
         hook: Option<JobId> = header::HOOK, free: 36;
         /// In a failure hook: the job that has ended.

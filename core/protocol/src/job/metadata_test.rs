@@ -71,6 +71,7 @@ fn released_count(headers: &Headers) -> (usize, usize) {
     let mut free = std::collections::BTreeMap::from([
         ("exchange", 255),
         ("skips-hook", 1),
+        ("closed", 1),
         ("wait-details", HEADERS_BYTES_MAX),
         ("waiting-for", HEADERS_BYTES_MAX),
         ("interrupted-signals", HEADERS_BYTES_MAX),

@@ -133,6 +133,11 @@ impl JobView {
         self.meta.run.hook()
     }
 
+    /// Returns whether this is a failure hook that waits for the children of its job to stop.
+    pub fn awaits_children(&self) -> bool {
+        self.state == JobState::Scheduled && self.meta.run.ended.is_some() && self.attempts.is_empty()
+    }
+
     /// Returns the value of one of the [application's headers](Metadata::headers).
     pub fn header(&self, name: &str) -> Option<&str> {
         self.meta.header(name)

@@ -1,17 +1,24 @@
 //! Enqueues a job's failure hook in the commit that ends the job, so that it is neither lost nor repeated.
+//!
+//! A hook may undo what its job has done. The work of a job with steps therefore ends for good: its children
+//! are cancelled, the hook waits until they have stopped, and a retry is refused until an operator reopens
+//! the job.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::ends::HeldHook;
 use crate::id::JobId;
-use crate::job::{Job, JobState, accepted};
-use crate::limits::HOOKS_MAX;
+use crate::job::{Job, JobState, OnCancel, accepted};
+use crate::limits::{HOOK_WAIT_MS_MAX, HOOKS_MAX};
+use crate::queue::admin::{Attempts, RemovedJob};
+use crate::queue::command::Known;
 use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::HookChanges;
 use crate::retry::mix;
 use crate::store::features::Feature;
-use crate::store::keys::{self, QueueNo};
+use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::time::Now;
 
 /// The kind of the failure hook for each job kind that has one.
@@ -70,14 +77,65 @@ pub(crate) fn start(
     // The sequence number differs between the hooks of a queue, and the seed between queues.
     let unique = mix(queue.config.seed ^ queue.next_seq);
     let id = JobId::v7(now.wall, u128::from(mix(unique)) << 64 | u128::from(unique));
-    Arc::make_mut(job).meta_mut().run.hook = Some(id);
+    // A compensation has waited for the earlier children, and its retry only goes on undoing.
+    let closes = job.has_steps() && job.on_cancel() != Some(OnCancel::Woken);
+    let run = &mut *Arc::make_mut(job).meta_mut().run;
+    (run.hook, run.is_closed) = (Some(id), closes && state == JobState::Dead);
 
-    let hook = Arc::new(accepted(now, id, spec));
-    let place = queue.ready_place(&hook, fx);
+    let mut hook = accepted(now, id, spec);
+    let place = if closes {
+        fx.report_woken(job, now.wall);
+        let held =
+            HeldHook { queue: queue.name.clone(), hook: id, job: job.id, enqueued_at: job.enqueued_at };
+        fx.writes.push(held.write());
+        hook.run_at = now.wall.plus_ms(HOOK_WAIT_MS_MAX);
+        JobPosition::Timer { run_at: hook.run_at, seq: queue.take_seq(fx) }
+    } else {
+        let place = queue.ready_place(&hook, fx);
+        queue.make_room(place);
+        place
+    };
     queue.write_at(place, &hook, fx);
-    queue.make_room(place);
-    queue.admit(place, hook);
+    queue.admit(place, Arc::new(hook));
     queue.totals.enqueued += 1;
     // Otherwise a crash could undo the end of the job after its hook has run.
     queue.commits.hold_deliveries();
+}
+
+/// Starts a hook that waits for the children of its job. Returns `false` if it no longer waits.
+pub(crate) fn release(
+    queue: &mut Queue,
+    now: Now,
+    id: JobId,
+    known: Known,
+    fx: &mut EffectsBuilder,
+) -> Result<bool, Refusal> {
+    let (hook, state) = queue.job_anywhere(&id, &known)?;
+    if !queue.show(hook, state).awaits_children() {
+        return Ok(false);
+    }
+    let taken = queue.remove_job(&id, known).ok_or(Refusal::NoJob(id))?;
+    queue.revive(now, taken, None, Attempts::Keep, fx);
+    Ok(true)
+}
+
+/// Allows a dead job to be retried although its hook has been enqueued. Returns `false` if it was not closed.
+pub(crate) fn reopen(
+    queue: &mut Queue,
+    now: Now,
+    id: JobId,
+    known: Known,
+    fx: &mut EffectsBuilder,
+) -> Result<bool, Refusal> {
+    let (job, state) = queue.job_anywhere(&id, &known)?;
+    if state != JobState::Dead || !job.meta().run.is_closed {
+        return Ok(false);
+    }
+    let Some(RemovedJob { place: Some(place), job: old }) = queue.remove_job(&id, known) else {
+        return Err(Refusal::NoJob(id));
+    };
+    let mut job = Job::clone(&old);
+    job.meta_mut().run.is_closed = false;
+    queue.put_back(now.wall, place, &old, job, false, fx);
+    Ok(true)
 }

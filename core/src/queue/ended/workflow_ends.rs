@@ -27,7 +27,8 @@ impl EffectsBuilder {
         }
     }
 
-    /// Reports that a job was cancelled and compensates, so that its children so far are cancelled.
+    /// Reports that a compensation or a failure hook will undo a job, so that its children so far are
+    /// cancelled.
     pub(crate) fn report_woken(&mut self, job: &Job, at: Timestamp) {
         self.report_end(JobEnd::Woken { job: job.id, enqueued_at: job.enqueued_at, at });
     }

@@ -142,6 +142,8 @@ impl Queue {
                 | StepAction::Append(_)
                 | StepAction::Replace(_)
                 | StepAction::Reset(_)
+                | StepAction::Reopen
+                | StepAction::ReleaseHook
                 | StepAction::LateCall
                 | StepAction::EndBudgetWait(_)
         );

@@ -85,10 +85,11 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                     && (!is_erased
                         || self.drop_results_for_parent(&prefix)? && self.delete_prefix(&owner.key(""))?))
             }
-            JobEnd::Woken { job, enqueued_at, at } => self.end_children(
-                &keys::name(&children_prefix(queue, *job, *enqueued_at)),
-                ParentEnd::Woken(*at),
-            ),
+            JobEnd::Woken { job, enqueued_at, at } => {
+                self.plan.has_undone_jobs = true;
+                let prefix = keys::name(&children_prefix(queue, *job, *enqueued_at));
+                self.end_children(&prefix, ParentEnd::Woken(*at))
+            }
             JobEnd::Terminated { job, enqueued_at } => self.end_children(
                 &keys::name(&children_prefix(queue, *job, *enqueued_at)),
                 ParentEnd::Terminated,

@@ -60,8 +60,13 @@ impl DispatcherParts {
     /// Explains why a ready job is not running, if the cause is a pause, a limit or the lack of a suitable
     /// worker.
     async fn why_waiting(&self, queue: &QueueHandle, job: &JobView) -> Option<String> {
+        if job.awaits_children() {
+            return Some("waits until the children of its job have stopped".to_owned());
+        }
         if job.state == JobState::Scheduled {
-            return why_key_waits(queue, job).await;
+            let is_paused = queue.read(|queue, now| queue.snapshot(now).paused).await.ok()?;
+            let pause = is_paused.then(|| format!("queue {} is paused", job.queue));
+            return why_key_waits(queue, job).await.or(pause);
         }
         if job.state != JobState::Ready {
             return None;

@@ -1,6 +1,6 @@
-//! Sends a running job's commands about its steps to the job's queue.
+//! Sends commands about the steps of a job to its queue.
 
-use windlass_core::id::InvalidName;
+use windlass_core::id::{InvalidName, JobId, QueueName};
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::ops::{
     Accepted, AwaitAny, EmitOutput, EndedWaits, JobWoken, SaveValue, StepSaved,
@@ -9,7 +9,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::step::{StepAction, StepCommand, StepOptions};
 use windlass_core::wire::LeaseRef;
 
-use super::{QueueRegistry, stale_lease};
+use super::{QueueRegistry, retry_while_busy, stale_lease};
 
 /// Converts the outcome of creating a command.
 pub(crate) fn valid_step(step: Result<StepCommand, InvalidName>) -> Result<Box<StepCommand>, ApiError> {
@@ -31,6 +31,23 @@ impl QueueRegistry {
         let step = valid_step(step)?;
         let queue = self.find(&lease.queue).ok_or_else(|| stale_lease(lease.id))?;
         queue.request(|reply| Command::Step { reply, id: lease.id, known: None, step }).await
+    }
+
+    /// Applies an action that concerns a whole job. Returns 1, or 0 if it had no effect or the job is gone.
+    pub(crate) async fn change_job(
+        &self,
+        queue: QueueName,
+        id: JobId,
+        action: StepAction,
+    ) -> Result<u64, ApiError> {
+        let (Some(queue), step) = (self.find(&queue), valid_step(StepCommand::unnamed(action))?) else {
+            return Ok(0);
+        };
+        let command = |reply| Command::Step { reply, id, known: None, step: step.clone() };
+        match retry_while_busy(|| queue.request(command)).await {
+            Err(error) if error.code == ErrorCode::NotFound => Ok(0),
+            count => count,
+        }
     }
 
     pub(crate) async fn emit(&self, call: EmitOutput) -> Result<Accepted, ApiError> {

@@ -34,6 +34,8 @@ pub(crate) struct WorkflowInbox {
     pub(crate) commits: AtomicU64,
     /// The workflows as of the last round.
     pub(crate) census: Mutex<Census>,
+    /// Notified when a failure hook may have no children to wait for any more.
+    pub(crate) hooks: Notify,
     waiting: Mutex<WaitingCommands>,
     watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
 }

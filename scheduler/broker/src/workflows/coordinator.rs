@@ -9,7 +9,9 @@ use windlass_core::queue::Origin;
 use windlass_core::requests::ApiError;
 use windlass_core::store::{Room, Write};
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{Bookmarks, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round, read};
+use windlass_core::workflow::{
+    Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, plan_round, read,
+};
 
 use super::Workflows;
 use super::chores::Chores;
@@ -44,6 +46,7 @@ struct Coordinator {
 impl Workflows {
     /// Starts the coordinator, which runs until the arbiter stops.
     pub fn coordinate(self, rng: Rng) {
+        self.clone().watch_hooks();
         let (background, chores) = (self.registry().background().clone(), Chores::new(self.clone()));
         let mut coordinator = Coordinator {
             workflows: self,
@@ -151,6 +154,10 @@ impl Coordinator {
                 .commit(std::mem::take(&mut plan.jobs), permits, std::mem::take(&mut plan.writes))
                 .await?;
             fault::pass(Point::WorkflowAfterCommit);
+        }
+        // The last descendant of a job has stopped when its parent is due to be signalled.
+        if plan.has_undone_jobs || plan.chores.iter().any(|chore| matches!(chore, Chore::SignalParent(_))) {
+            workflows.inbox().hooks.notify_one();
         }
         plan.chores.drain(..).for_each(|chore| self.chores.start(chore));
         workflows.inbox().commits.fetch_add(has_writes.into(), Ordering::SeqCst);

@@ -47,20 +47,19 @@ pub struct RetryArgs {
     /// Give the jobs all their attempts again; otherwise a job that has used them all gets one more
     #[arg(long)]
     reset_attempts: bool,
-    /// Run the step again whose saved failure has made a job dead
-    #[arg(long)]
-    reset_failure: bool,
+    #[command(flatten)]
+    repairs: super::steps::Repairs,
 }
 
 /// Runs `windlass job retry`.
 pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Result<(), CliError> {
-    let RetryArgs { jobs: ManyArgs { ids, dead, queue, kind, .. }, reset_attempts, reset_failure } = args;
-    if reset_failure {
+    let RetryArgs { jobs: ManyArgs { ids, dead, queue, kind, .. }, reset_attempts, repairs } = args;
+    if !repairs.is_empty() {
         let of_queue =
             queue.as_ref().map(|queue| format!(" queue:{}", quote(queue.as_str()))).unwrap_or_default();
         let of_kind = kind.as_deref().map(|kind| format!("kind:{}", quote(kind))).unwrap_or_default();
         for filter in ids.iter().map(|id| format!("id:{id}")).chain(dead.then_some(of_kind)) {
-            super::steps::reset_failures(server, filter + &of_queue, out).await?;
+            repairs.apply(server, &(filter + &of_queue), out).await?;
         }
     }
     let Some(name) = queue.as_ref().filter(|_| dead) else {

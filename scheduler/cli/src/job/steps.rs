@@ -150,15 +150,42 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
     server.show(SendSignal { to, name: name.clone(), mode, value, key, turn }, out, print).await
 }
 
-/// Deletes the saved failures that have made the matching jobs dead.
-pub(crate) async fn reset_failures(server: &Server, filter: String, out: Output) -> Result<(), CliError> {
-    let (mut call, mut total) = (ResetFailures { filter, cursor: None }, 0);
+/// The flags that repair dead jobs with steps before a retry.
+#[derive(Debug, Default, Clone, Copy, clap::Args)]
+pub(crate) struct Repairs {
+    /// In a retry, run the step again whose saved failure has made a job dead
+    #[arg(long)]
+    reset_failure: bool,
+    /// In a retry, include jobs whose failure hook may have undone their saved steps
+    #[arg(long)]
+    despite_hook: bool,
+}
+
+impl Repairs {
+    pub(crate) fn is_empty(self) -> bool {
+        !self.reset_failure && !self.despite_hook
+    }
+
+    /// Repairs the dead jobs that match a filter.
+    pub(crate) async fn apply(self, server: &Server, filter: &str, out: Output) -> Result<(), CliError> {
+        if self.reset_failure {
+            out.hint(format!("reset the failed step of {}", reset_failures(server, filter, false).await?));
+        }
+        if self.despite_hook {
+            out.hint(format!("ignored the failure hook of {}", reset_failures(server, filter, true).await?));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of changed jobs in words.
+async fn reset_failures(server: &Server, filter: &str, hooks: bool) -> Result<String, CliError> {
+    let (mut call, mut total) = (ResetFailures { filter: filter.to_owned(), cursor: None, hooks }, 0);
     loop {
         let FailuresReset { count, next } = server.call(call.clone()).await?;
         (total, call.cursor) = (total + count, next);
         if call.cursor.is_none() {
-            out.hint(format!("reset the failed step of {}", output::jobs(total)));
-            return Ok(());
+            return Ok(output::jobs(total));
         }
     }
 }

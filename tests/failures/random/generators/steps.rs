@@ -283,7 +283,8 @@ pub(super) fn signal(tester: &mut RandomTester) -> Result<()> {
     let limit = tester.dice.maybe(0.5, &[0, 1, 1_000]);
     let follow = ops::FollowJobs::from(ops::FollowedJob::new(job.id, None, 0));
     send_or(tester, &ops::FollowJobs { timeout_ms: Some(5), ..follow }, [])?;
-    send_or(tester, &ops::ResetFailures { filter: format!("kind:{}", workflows::KIND), cursor: None }, [])?;
+    let (filter, hooks) = (format!("kind:{}", workflows::KIND), tester.dice.chance(0.5));
+    send_or(tester, &ops::ResetFailures { filter, cursor: None, hooks }, [])?;
     send_or(tester, &ops::GetTime, [])?;
     send_or(tester, &ops::ListSteps { id: job.id, queue: None, cursor, limit }, []).map(drop)
 }

@@ -47,6 +47,8 @@ export interface Entry {
   isTerminated?: boolean;
   /** Whether the job was terminated or already dead, so that its cancellation starts no failure hook. */
   skipsHook?: boolean;
+  /** Whether a failure hook may have undone the steps of the job. */
+  isClosed?: boolean;
   /** The ends for which no failure hook has been enqueued. */
   ends?: EndedJson[];
   steps?: MemorySteps;
@@ -312,6 +314,8 @@ export class MemoryBackend implements Backend {
     const { job, steps, membership } = entry;
     if (job.state === "cancelled" && (steps || membership))
       throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
+    if (job.state === "dead" && entry.isClosed)
+      throw conflict(`the failure hook of job ${id} may have undone its saved steps`);
     if (job.state === "cancelled") entry.skipsHook = false;
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
   }

@@ -103,7 +103,8 @@ export class Fake {
     for (let count = 0, before = -1; count > before;) {
       before = count;
       this.#backend.workflows.updateAll();
-      if (hooked.size > 0) startHooks(this.#backend, hooked);
+      // A hook cancels the children of its job.
+      if (hooked.size > 0 && startHooks(this.#backend, hooked)) this.#backend.workflows.updateAll();
       // The iterator of a map also visits the entries that are added meanwhile.
       for (const entry of this.#backend.entries.values()) {
         const handler = handlerOf(entry);

@@ -14,10 +14,13 @@ export function failJob(entry: Entry, state: EndedJob["state"], reason: string):
   (entry.ends ??= []).push({ id: recorded.id, kind: job.kind, state, reason, group: recorded.group || null });
 }
 
-/** Enqueues a hook for each noted end of a job with one of these kinds. */
-export function startHooks(backend: MemoryBackend, kinds: ReadonlySet<string>): void {
-  for (const { job, recorded, ends } of backend.entries.values()) {
-    if (!ends || !kinds.has(job.kind)) continue;
+/** Enqueues a hook for each noted end of a job with one of these kinds. Returns whether there was any. */
+export function startHooks(backend: MemoryBackend, kinds: ReadonlySet<string>): boolean {
+  const count = backend.entries.size;
+  for (const entry of backend.entries.values()) {
+    const { job, recorded, ends, steps } = entry;
+    if (!ends?.length || !kinds.has(job.kind)) continue;
+    entry.isClosed = steps !== undefined && steps.onCancel !== "woken" && ["dead", "cancelled"].includes(job.state);
     const { queue, payload, priority, tags, subject } = recorded;
     const headers = Object.fromEntries(
       Object.entries(recorded.headers).filter(([name]) => name === SUBJECT_HEADER || !name.startsWith("windlass-")),
@@ -28,4 +31,5 @@ export function startHooks(backend: MemoryBackend, kinds: ReadonlySet<string>): 
       backend.record({ id: job.hook, fields: {}, payload: stringifyExactly(payload), outgoing }).job.ended = ended;
     }
   }
+  return backend.entries.size > count;
 }

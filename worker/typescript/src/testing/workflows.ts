@@ -328,7 +328,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   #update(flow: Flow): Flow {
     const parent = flow.parent && this.#jobs.member(flow.parent.job);
     const hasParentEnded = parent !== undefined && ["cancelled", "succeeded"].includes(stateOf(parent));
-    const isParentWoken = parent?.steps?.onCancel === "woken" && !flow.isOfCompensation;
+    const isParentWoken = (parent?.steps?.onCancel === "woken" || parent?.isClosed === true) && !flow.isOfCompensation;
     if (hasParentEnded || isParentWoken) this.#followParent(flow, parent as Entry, isParentWoken);
     this.#updateNodes(flow);
     if (!flow.failure && (flow.failure = this.#firstFailureOf(flow) ?? this.#failureOf(flow))) {

@@ -4,7 +4,7 @@ import { hasCode, messageOf, sleep, StoreFull, Unreachable } from "../common.js"
 import { classify, isTransient } from "./classify.js";
 import type { Request } from "./request.js";
 
-/** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
+/** The longest pause between two tries. A restarted server waits only one lease for its workers. */
 const PAUSE_MS_MAX = 1_000;
 
 interface Retries<Value> extends Pick<Request, "isOnceOnly" | "signal"> {

@@ -253,13 +253,17 @@ pub struct ResetFailures {
     pub filter: String,
     /// The member `next` of the previous response.
     pub cursor: Option<String>,
+    /// Leave the steps as they are, and instead allow jobs to be retried although their failure hook may have
+    /// undone these steps.
+    #[serde(default)]
+    pub hooks: bool,
 }
 
 /// The result for one page of dead jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailuresReset {
-    /// The number of jobs whose failure was deleted.
+    /// The number of jobs that were changed.
     pub count: u64,
     /// The cursor for the next request, or null after the last page.
     pub next: Option<String>,

@@ -43,7 +43,11 @@ impl DispatcherParts {
             .await?;
         let mut count = 0;
         for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
-            count += try_join_all(jobs.iter().map(|job| self.reset_failure(job))).await?.iter().sum::<u64>();
+            let resets = jobs.iter().map(async |job| match call.hooks {
+                true => self.registry.change_job(job.queue.clone(), job.id, StepAction::Reopen).await,
+                false => self.reset_failure(job).await,
+            });
+            count += try_join_all(resets).await?.iter().sum::<u64>();
         }
         Ok(FailuresReset { count, next: page.next })
     }

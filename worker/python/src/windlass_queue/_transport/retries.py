@@ -13,7 +13,7 @@ from .._errors import Unreachable, WindlassError, in_doubt, is_transient
 
 T = TypeVar("T")
 
-#: The longest backoff, in seconds. A restarted server waits only three seconds for its workers.
+#: The longest backoff, in seconds. A restarted server waits only one lease for its workers.
 PAUSE_MAX = 0.5
 
 

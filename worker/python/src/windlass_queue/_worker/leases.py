@@ -153,7 +153,7 @@ class Leases:
                 # Update the jobs whose deadlines have moved. The write also removes the reported jobs from
                 # the shared status.
                 self.share([job for job in self.held(namespace) if job.loop_wait or job.outages.total()])
-            # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
+            # A failed heartbeat is repeated at the next tick, because a restarted server waits only one lease.
             if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt) is None:
                 due, has_warned = now + self.interval, False
             elif not has_warned and (jobs := self.unconfirmed(namespace)):

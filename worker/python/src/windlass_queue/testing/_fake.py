@@ -208,6 +208,9 @@ class Store:
         is_exempt = state == "succeeded" or "ended" in view or (state == "cancelled" and stored.skips_hook)
         if is_exempt or not Handlers().has_hook(view["queue"], view["kind"]):
             return
+        if stored.steps.entries and stored.on_cancel != "woken":
+            stored.is_closed = True
+            self._flows.end_children(stored)
         body, id = json.loads(stored.data), str(uuid.uuid4())
         ended = {name: view[name] for name in ("id", "kind", "state", "reason")} | {"group": view["group"] or None}
         headers = {
@@ -436,6 +439,8 @@ class Store:
             is_durable = stored.steps.entries or "windlass-workflow" in json.loads(stored.data).get("headers", {})
             if is_durable and stored.view["state"] == "cancelled":
                 raise conflict(f"job {id} had steps or a workflow, and was cancelled")
+            if stored.is_closed and stored.on_cancel != "woken":
+                raise conflict(f"the failure hook of job {id} may have undone its saved steps")
             if stored not in self._waiting:
                 self._waiting.append(stored)
             stored.due_ms, stored.skips_hook = self.advanced_ms, False

@@ -44,6 +44,8 @@ class StoredJob:
     is_cancelling: bool = False
     #: Whether its cancellation starts no failure hook, because it was terminated or already dead.
     skips_hook: bool = False
+    #: Whether a failure hook may have undone the steps of the job.
+    is_closed: bool = False
     #: The value of `advanced_ms` from which the job no longer starts for the first time.
     expiry_ms: float | None = None
 
