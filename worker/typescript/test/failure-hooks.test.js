@@ -27,6 +27,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       assert.match(ended.reason, /declined, ended: undefined/);
       assert.deepEqual(ended, { id: handle.id, kind: "order", state: "dead", reason: ended.reason, group: "acme" });
       assert.deepEqual((await hook.status()).ended, ended);
+      const status = await handle.status();
+      assert.match(status.reason, /declined/);
+      assert.doesNotMatch(JSON.stringify([status, await hook.status()]), /declined/);
     });
 
     it("fails with advice for an invalid payload, and runs with validate: false", async (t) => {

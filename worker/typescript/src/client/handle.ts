@@ -57,9 +57,9 @@ export type JobState =
   "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
 /**
- * The state of a job at one moment, as {@link JobHandle.status} returns it. There, `payload`, `group`, `attempts`
- * and `ended` are not enumerable, so a route that responds with a status does not reveal them. They are undefined once
- * the server keeps only the job's final state.
+ * The state of a job at one moment, as {@link JobHandle.status} returns it. There, `reason`, `waitingFor`, `payload`,
+ * `group`, `attempts` and `ended` are not enumerable, so a route that responds with a status reveals neither data nor
+ * errors. The last four are undefined once the server keeps only the job's final state.
  */
 export interface JobStatus {
   /** Whether the job waits, runs or has ended. */
@@ -231,7 +231,10 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   @withoutOptions(0)
   async status(): Promise<JobStatus> {
     const job = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
-    if (job.kind === "") return statusOf(job);
+    const status = statusOf(job);
+    for (const name of ["reason", "waitingFor"])
+      if (name in status) Object.defineProperty(status, name, { enumerable: false });
+    if (job.kind === "") return status;
     const { rules } = this.#source;
     const attempts = (job.attempts ?? []).map(({ worker, started_at, outcome, error }): JobAttempt => ({
       worker,
@@ -239,7 +242,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
       outcome: outcome ?? undefined,
       error,
     }));
-    return Object.defineProperties(statusOf(job), {
+    return Object.defineProperties(status, {
       payload: { get: () => received(`${job.kind}: payload`, job.payload, rules) },
       group: { value: job.group ?? undefined },
       attempts: { value: attempts },
