@@ -14,7 +14,7 @@ from windlass_queue import TIMED_OUT, Retry, StepFailed, Windlass, current_job, 
 
 jobs = Windlass()
 # The steady load sends three calls at once, so one of them waits.
-provider = jobs.budget("provider", {"tokens": "200/300ms"}, per_group={"tokens": "1000/min"})
+provider = jobs.budget("provider", {"tokens": "200/300ms"}, per_group={"tokens": "30000/min"})
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
