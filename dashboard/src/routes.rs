@@ -161,7 +161,8 @@ pub const ROUTES: &[Route] = &[
         doc("jobs", "route.output").query(query::OUTPUT).returns::<ops::OutputPage>()
             .errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
-        doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
+        doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422]))
+    .of(Operation::CancelJob),
     route!(Post Steer "/api/v1/jobs/{id}/terminate" => api::jobs::terminate,
         doc("jobs", "route.terminate").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/jobs/{id}/update" => api::jobs::update,

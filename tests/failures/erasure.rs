@@ -184,6 +184,24 @@ fn erasure_removes_one_subject_from_the_api_and_the_files_and_leaves_the_others(
 }
 
 #[test]
+fn replaced_payload_is_erased_with_the_subject_that_it_came_with() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let server = Server::start(dir.path(), &[])?;
+    let api = Api::new(server.http);
+    let job = |name: &str, key: &str| {
+        let unique = json!({"key": key, "on_conflict": "replace"});
+        json!({"kind": "index", "payload": name, "subject": name, "unique": unique})
+    };
+    api.ok("POST /jobs", &job("ada", "one"));
+    api.ok("POST /jobs", &job("bob", "one"));
+    api.ok("POST /jobs/batch", &json!([job("ada", "two"), job("bob", "two")]));
+    for (filter, count) in [("subject:ada", 0), ("subject:bob", 2)] {
+        assert_eq!(api.until(&erase(&api, filter), |it| it["state"] != "deleting")["counts"]["jobs"], count);
+    }
+    Ok(())
+}
+
+#[test]
 fn filter_on_payloads_erases_descendants_and_spares_the_rest_of_a_batch() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Server::start(dir.path(), &[])?;

@@ -65,14 +65,14 @@ impl Queue {
                     return Err(Refusal::WrongState { id, state, advice });
                 }
             }
-            JobState::Dead if self.job_anywhere(&id, &known)?.0.meta().run.is_closed => {
-                let advice = "its failure hook may have undone its saved steps; enqueue a new job, or if the \
-                              steps still hold, use `windlass job retry --despite-hook`";
-                return Err(Refusal::WrongState { id, state, advice });
-            }
             _ => {}
         }
         let key = self.key_to_reacquire(now.wall, &id, known.as_deref())?;
+        if state == JobState::Dead && self.job_anywhere(&id, &known)?.0.meta().run.is_closed {
+            let advice = "its failure hook may undo its saved steps, so enqueue a new job; if the steps still \
+                          hold once the hook has succeeded or was deleted, use `job retry --despite-hook`";
+            return Err(Refusal::WrongState { id, state, advice });
+        }
         let Some(taken) = self.remove_job(&id, known) else { return Err(no_details(id, state)) };
         let job = self.revive(now, taken, key, attempts, fx);
         fx.reply(reply, Reply::Job(Box::new(self.show(&job, JobState::Ready))));

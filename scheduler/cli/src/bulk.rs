@@ -235,8 +235,12 @@ fn progress(view: &BulkView) -> String {
                 format!("{}: {} of {}", state.name(), output::count(view.done), output::jobs(view.matched));
             match view.skipped {
                 0 => text,
+                skipped if view.act == BulkAct::Retry => format!(
+                    "{text}, {} skipped because of a change in the meantime, a unique key or a failure hook",
+                    output::count(skipped)
+                ),
                 skipped => format!(
-                    "{text}, {} skipped because they had changed in the meantime or were refused",
+                    "{text}, {} skipped because they had changed in the meantime",
                     output::count(skipped)
                 ),
             }

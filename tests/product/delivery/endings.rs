@@ -65,3 +65,17 @@ async fn typed_signal_reaches_its_job_by_either_key() -> Result<()> {
     assert_eq!(late.unwrap_err().too_late(), Some(TooLate::Ended));
     Ok(worker.stop().await?)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_of_a_signal_is_that_of_the_other_clients() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &["--test"])?;
+    let client = Client::connect(server.address()).await?;
+    let order = client.job(client.enqueue(Order { id: 1 }).await?.id);
+    // Python and TypeScript send the second key in place of the first.
+    for (key, is_duplicate) in [("évt", false), ("2d194a2d-23d7-8b8b-862f-2503219233e0", true)] {
+        let sent = order.signal_with(PAID, &10, SignalOptions::default().idempotency_key(key)).await?;
+        assert_eq!(sent.duplicate, is_duplicate);
+    }
+    Ok(())
+}

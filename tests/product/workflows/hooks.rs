@@ -154,9 +154,32 @@ fn job_with_steps_is_retried_after_its_hook_only_on_request() {
     api.command(&format!("job retry {id} --despite-hook"));
     assert_eq!(api.get(&format!("{path}/steps"))["steps"][0]["name"], "charge");
     api.take("order").die("still no parcel");
-    api.refused(&format!("POST {path}/retry"), &Value::Null, "conflict");
+    let hook = api.take(HOOK);
+    let force =
+        || assert_mentions(&api.command("bulk retry kind:order --despite-hook --yes"), &["1 skipped"]);
+    force();
+    hook.die("the refund has failed");
+    force();
+    api.ok(&format!("DELETE {}", hook.path()), &Value::Null);
     api.command("bulk retry kind:order --despite-hook --yes");
     assert_eq!(api.get(&path)["state"], "ready");
+}
+
+#[test]
+fn forced_retry_that_a_unique_key_prevents_leaves_the_job_closed() {
+    let api = with_hook(&["--test"]);
+    let job = json!({"kind": "order", "unique": {"key": "order-17"}});
+    let order = api.running_job("order", job.clone());
+    order.save("charge", json!(1));
+    order.die("no parcel");
+    api.take(HOOK).ack(Value::Null);
+    let successor = api.running_job("order", job);
+    assert_mentions(&api.command("bulk retry kind:order --despite-hook --yes"), &["1 skipped"]);
+    successor.ack(Value::Null);
+    assert_mentions(
+        &api.refused(&format!("POST {}/retry", order.path()), &Value::Null, "conflict"),
+        &["hook"],
+    );
 }
 
 #[test]

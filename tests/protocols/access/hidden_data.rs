@@ -73,6 +73,10 @@ async fn support_sees_no_data_through_any_route_or_operation() -> Result<()> {
     let waiting = support.get("/jobs?filter=kind:ada.wait%20state:ready")["jobs"][0]["id"].clone();
     assert_eq!(support.get(&format!("/jobs/{}", text(&waiting)))["reason"], "queue default is paused");
     assert_eq!(support.get(&ada.parent.path())["waiting_for"][0]["name"], "all");
+    let other = api.ok("POST /jobs", &json!({"kind": "other"}));
+    for (action, state) in [("cancel", "cancelled"), ("retry", "ready")] {
+        assert_eq!(support.post(&format!("/jobs/{}/{action}", text(&other["id"])))["state"], state);
+    }
 
     let failure = text(&support.get("/failures")["failures"][0]["id"]).to_owned();
     let (bearer, mut pages) = (format!("Bearer {token}"), 0);

@@ -35,6 +35,16 @@ def test_subject_is_inherited_and_erased(jobs, server):
     assert sorted(job.payload["n"] for job in jobs.list_jobs()) == [3, 4]
 
 
+@pytest.mark.parametrize("subject", ["acme,1", "acme *", "acme*", 'ac"me\\'])
+def test_subject_is_erased_literally(jobs, subject):
+    job = jobs.job(kind="k")(lambda: None)
+    kept, _ = (job.using(subject=it).enqueue() for it in ("acme", subject))
+    erasure, deadline = jobs.erase_subject(subject), time.monotonic() + DEADLINE
+    while jobs.erasure(erasure.id).state == "deleting" and time.monotonic() < deadline:
+        time.sleep(0.02)
+    assert [it.id for it in jobs.list_jobs()] == [kept.id]
+
+
 def test_mistakes_are_refused(jobs):
     with pytest.raises(WindlassError, match="nearly everything"):
         jobs.erase("")

@@ -56,6 +56,14 @@ def test_every_wait_returns_the_declared_type(runner):
     assert seen == [PAYMENT, Signal("vetoed", now), PAYMENT]
 
 
+@pytest.mark.parametrize(("key", "header"), [("e" * 255, "e" * 255), ("évt", "2d194a2d-23d7-8b8b-862f-2503219233e0")])
+def test_idempotency_key_is_that_of_the_other_clients(jobs, key, header):
+    handle = define_order(jobs).enqueue(ID, "")
+    assert handle.signal("note", 1, idempotency_key=key)
+    path = f"/jobs/{handle.id}/signals/note"
+    assert jobs.server.request("POST", path, b"1", headers={"Idempotency-Key": header})["duplicate"]
+
+
 def test_wrong_value_is_not_sent_and_does_not_block_the_right_one(runner):
     order = define_order(Windlass())
     handle = order.using(unique=Unique(key="k")).enqueue(ID, "")

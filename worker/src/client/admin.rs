@@ -78,6 +78,14 @@ impl Client {
         self.call(ops::StartErasure { filter: filter.to_owned() }).await
     }
 
+    /// Like [`erase`](Client::erase), for the data of exactly this subject, whichever characters it has.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the subject is empty.
+    pub async fn erase_subject(&self, subject: &str) -> Result<Erasure, Error> {
+        self.erase(&format!("subject:{}", windlass_protocol::filter::quote(subject))).await
+    }
+
     /// Returns an erasure with its counts, and the time by which its last copy is gone.
     ///
     /// # Errors

@@ -92,6 +92,10 @@ it("the jobs of a handler inherit its subject, and an erasure deletes them", asy
   assert.deepEqual(counts, { jobs: 2, messages: 0, schedules: 0, workflows: 0, sharedWorkflows: 0 });
   assert.ok(lastCopyAt <= storeDeadline);
   assert.equal(await jobs.count({ kind: "later" }), 2);
+  await later.enqueue(4, { subject: "user/7,*" });
+  const literal = await jobs.eraseSubject("user/7,*");
+  await until(async () => (await jobs.erasure(literal.id)).state !== "deleting");
+  assert.deepEqual([(await jobs.erasure(literal.id)).counts.jobs, await jobs.count({ kind: "later" })], [1, 2]);
   await assert.rejects(jobs.erase("kind:*"), /nearly everything/);
   await assert.rejects(async () => later.enqueue(1, { subject: 42 }), /subject must be a string/);
 });

@@ -81,6 +81,21 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   });
 }
 
+it("the idempotency key of a signal is that of the other clients", async (t) => {
+  const site = await server(t);
+  const long = "e".repeat(255);
+  for (const [idempotencyKey, header] of [
+    [long, long],
+    ["évt", "2d194a2d-23d7-8b8b-862f-2503219233e0"],
+  ]) {
+    const handle = await site.client().define("order").enqueue();
+    await handle.signal("note", 1, { idempotencyKey });
+    const request = { method: "POST", headers: { "idempotency-key": header }, body: "1" };
+    const response = await fetch(`${site.url}/api/v1/jobs/${handle.id}/signals/note`, request);
+    assert.equal((await response.json()).duplicate, true);
+  }
+});
+
 it("byKey refuses a type whose unique key comes from the payload, and an empty key", () => {
   for (const unique of [true, { by: ["id"] }])
     assert.throws(() => jobs.define("order", { unique }).byKey("17"), /use find\(payload\)/);

@@ -7,14 +7,18 @@ impl Metadata {
     pub fn subject(&self) -> Option<&str> {
         self.header(header::SUBJECT).filter(|subject| !subject.is_empty())
     }
+
+    /// Replaces or removes the subject.
+    pub fn set_subject(&mut self, subject: Option<String>) {
+        self.headers.retain(|(name, _)| name != header::SUBJECT);
+        self.headers.extend(subject.map(|subject| (header::SUBJECT.to_owned(), subject)));
+    }
 }
 
 impl JobSpec {
     /// Sets the subject. An empty one means none, and keeps the job from inheriting another.
     pub fn set_subject(&mut self, subject: String) {
-        let headers = &mut self.meta_mut().headers;
-        headers.retain(|(name, _)| name != header::SUBJECT);
-        headers.push((header::SUBJECT.to_owned(), subject));
+        self.meta_mut().set_subject(Some(subject));
     }
 
     /// Gives the job the subject of its cause, unless it has been given one.

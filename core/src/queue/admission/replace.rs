@@ -129,8 +129,8 @@ pub(crate) fn update_spec(how: OnConflict, earlier: &mut JobSpec, new: &JobSpec,
     }
 }
 
-/// Copies the payload, kind, derived group and expiry from a new request. The conflict policy decides which
-/// of them are copied.
+/// Copies the payload, kind, subject, derived group and expiry from a new request. The conflict policy
+/// decides which of them are copied.
 fn update_content(
     how: OnConflict,
     kind: &mut String,
@@ -154,6 +154,8 @@ fn update_content(
     if group_by.is_some_and(|path| options.group() == payload.group_at(path).as_deref()) {
         options.set_group(new_options.and_then(JobOptions::group).map(str::to_owned));
     }
+    // An erasure must find the payload by the subject that it came with.
+    options.meta.set_subject(new.meta().subject().map(str::to_owned));
     kind.clone_from(&new.kind);
     payload.clone_from(&new.payload);
 }

@@ -119,7 +119,8 @@ pub(crate) fn release(
     Ok(true)
 }
 
-/// Allows a dead job to be retried although its hook has been enqueued. Returns `false` if it was not closed.
+/// Allows a dead job to be retried although its hook has been enqueued. Returns `false` if it was not
+/// closed, or if another job has its unique key. The refused retry would otherwise leave it open.
 pub(crate) fn reopen(
     queue: &mut Queue,
     now: Now,
@@ -128,7 +129,8 @@ pub(crate) fn reopen(
     fx: &mut EffectsBuilder,
 ) -> Result<bool, Refusal> {
     let (job, state) = queue.job_anywhere(&id, &known)?;
-    if state != JobState::Dead || !job.meta().run.is_closed {
+    let is_closed = state == JobState::Dead && job.meta().run.is_closed;
+    if !is_closed || queue.key_to_reacquire(now.wall, &id, known.as_deref()).is_err() {
         return Ok(false);
     }
     let Some(RemovedJob { place: Some(place), job: old }) = queue.remove_job(&id, known) else {

@@ -27,6 +27,17 @@ use crate::queue::{
 };
 use crate::store::writer::StoreWriter;
 
+/// The longest idempotency key in an HTTP header.
+const HEADER_KEY_BYTES_MAX: usize = 255;
+
+/// Returns the idempotency key of a signal as the HTTP libraries send it, so that a repetition is recognised
+/// whichever client sends it. They hash a key that a header cannot carry unchanged.
+fn as_in_header(key: String) -> String {
+    let is_printable = key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
+    let fits = is_printable && key.len() <= HEADER_KEY_BYTES_MAX && key.trim_matches([' ', '"']) == key;
+    if fits { key } else { JobId::derived(key).to_string() }
+}
+
 impl DispatcherParts {
     pub(super) async fn list_steps(
         &self,
@@ -93,7 +104,12 @@ impl DispatcherParts {
         request.error
     }
 
-    pub(super) async fn send_signal(&self, grant: &Grant, call: SendSignal) -> Result<SignalSent, ApiError> {
+    pub(super) async fn send_signal(
+        &self,
+        grant: &Grant,
+        mut call: SendSignal,
+    ) -> Result<SignalSent, ApiError> {
+        call.key = call.key.map(as_in_header);
         let SendSignal { name, value, key, turn, mode, .. } = call.clone();
         let action = match mode {
             SignalMode::Single => StepAction::Signal { value, is_from_children: false },

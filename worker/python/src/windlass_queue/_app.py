@@ -40,6 +40,7 @@ from ._client import (
     namespace_names,
     needs_one_namespace,
     open_backend,
+    quoted,
     redirected,
     save_backup,
     schedule_of,
@@ -940,6 +941,12 @@ class Windlass(CeleryHints):
         return erasure_of(self.server.request("POST", "/erasures", {"filter": filter}))
 
     aerase = async_form(erase)
+
+    def erase_subject(self, subject: str) -> Erasure:
+        """Like `erase`, for the data of exactly this subject, whichever characters it has."""
+        return self.erase(f"subject:{quoted(subject)}")
+
+    aerase_subject = async_form(erase_subject)
 
     def erasure(self, id: int) -> Erasure:
         """Returns an erasure with its counts, and the time by which its last copy is gone."""

@@ -89,9 +89,11 @@ export function isCounted(search: Search): search is Search & { queue: string; s
   return Boolean(queue && !kind && !filter && states?.every((state) => COUNTED_STATES.includes(state)));
 }
 
-/** Returns a search in the server's filter language, in which quoted text is literal. */
+/** Returns a value for a filter, in which no character has a special meaning. */
+export const quoted = (text: string): string => `"${text.replace(/["\\]/g, "\\$&")}"`;
+
+/** Returns a search in the server's filter language. */
 export function filterOf({ queue, kind, states, filter }: Search): string {
-  const quoted = (name: string): string => `"${name.replace(/["\\]/g, "\\$&")}"`;
   return [
     queue && `queue:${quoted(queue)}`,
     kind && `kind:${quoted(kind)}`,

@@ -77,6 +77,10 @@ export function partsOf(signal: string | SignalType): Pick<SignalType, "name" | 
   return signal instanceof SignalType ? signal : { name: signal, schema: undefined };
 }
 
+/** Hashes an idempotency key that a header cannot carry unchanged, as the server and Python do. */
+const asInHeader = async (key: string): Promise<string> =>
+  /^(?!")[ -~]{1,255}(?<!")$/.test(key) ? key : derivedId(key);
+
 export async function encodeSignal(
   signal: string | SignalType,
   value: unknown,
@@ -90,8 +94,7 @@ export async function encodeSignal(
   return {
     name,
     json: schema ? await storedForm(schema, json, { kind: name, part: "signal", rules, fixesDefaults: true }) : json,
-    // A header cannot carry every text.
-    key: key ? await derivedId(key) : GENERATED_KEY_PREFIX + crypto.randomUUID(),
+    key: key ? await asInHeader(key) : GENERATED_KEY_PREFIX + crypto.randomUUID(),
     turn: optional(trimmedName, "turn", options?.turn),
   };
 }

@@ -55,7 +55,7 @@ import {
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
 import { listSchedules, type ScheduleStatus, steerSchedule, triggerSchedule } from "./schedules.js";
-import { changeJobs, type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
+import { changeJobs, type JobQuery, type ListedJob, listJobs, quoted, searchOf } from "./search.js";
 
 /** The options of `new Windlass(…)`. The client reads the environment variables at its first use. */
 export interface WindlassOptions extends JsonOptions {
@@ -768,6 +768,12 @@ export class Windlass {
   @withoutOptions(1)
   async erase(filter: string): Promise<Erasure> {
     return startErasure(this.producer.onlyMember("an erasure"), filter);
+  }
+
+  /** Like {@link erase}, for the data of exactly this subject, whichever characters it has. */
+  @withoutOptions(1)
+  async eraseSubject(subject: string): Promise<Erasure> {
+    return this.erase(`subject:${quoted(subject)}`);
   }
 
   /** Returns an erasure with its counts, and the time by which its last copy is gone. */

@@ -3,6 +3,7 @@
 use futures_util::future::try_join_all;
 use windlass_core::access::Grant;
 use windlass_core::filter::Filter;
+use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::ops::{Done, FailuresReset, ResetFailures};
@@ -44,12 +45,23 @@ impl DispatcherParts {
         let mut count = 0;
         for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
             let resets = jobs.iter().map(async |job| match call.hooks {
-                true => self.registry.change_job(job.queue.clone(), job.id, StepAction::Reopen).await,
+                true => self.reopen(grant, job).await,
                 false => self.reset_failure(job).await,
             });
             count += try_join_all(resets).await?.iter().sum::<u64>();
         }
         Ok(FailuresReset { count, next: page.next })
+    }
+
+    /// Allows a job to be retried after its failure hook, unless that hook can still run and would then undo
+    /// the retry too. Returns 1 if the job was changed.
+    async fn reopen(&self, grant: &Grant, job: &JobView) -> Result<u64, ApiError> {
+        let Some(id) = job.hook().filter(|_| job.meta.run.is_closed) else { return Ok(0) };
+        match self.registry.find_job(Wanted { id, queue: Some(&job.queue), grant }, Purpose::Change).await {
+            Ok((_, hook)) if hook.state == JobState::Dead || !hook.state.is_final() => Ok(0),
+            Err(error) if error.code != ErrorCode::NotFound => Err(error),
+            _ => self.registry.change_job(job.queue.clone(), job.id, StepAction::Reopen).await,
+        }
     }
 
     /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the

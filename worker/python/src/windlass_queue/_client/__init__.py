@@ -15,7 +15,7 @@ from .handle import RESULT_NOT_KEPT, Handle, Published, PublishedMany
 from .job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from .polling import Polling, View, describe_state, from_view
 from .schedules import Schedule, schedule_of
-from .search import BulkAct, ListedJob, Search, SearchOptions, listed
+from .search import BulkAct, ListedJob, Search, SearchOptions, listed, quoted
 from .spread import Spread, namespace_names, needs_one_namespace, open_backend
 from .stream import Stream, StreamStatus, status_of
 from .submission import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Submission, halves

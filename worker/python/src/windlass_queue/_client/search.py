@@ -137,7 +137,7 @@ class Search:
 
     def _terms(self) -> str | None:
         exact = {"queue": self.queue, "state": self.state, "kind": self.kind}
-        terms = [f"{name}:{_quoted(text)}" for name, text in exact.items() if text is not None]
+        terms = [f"{name}:{quoted(text)}" for name, text in exact.items() if text is not None]
         return " ".join([*terms, self.filter] if self.filter else terms) or None
 
 
@@ -148,5 +148,6 @@ def _get(server: Connection, path: str, wait: float = 0) -> Any:
     return None
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
+    """Returns a value for a filter, in which no character has a special meaning."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 import uuid
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from .._core import OutgoingSignal, encode_json
+from .._core import OutgoingSignal, derived_id, encode_json
 from .stored import check_name, check_series_name, codec_for, codec_of, encode
 
 T = TypeVar("T")
 
 #: The longest idempotency key of a signal that is sent as it is.
-_KEY_BYTES_MAX = 128
+_KEY_BYTES_MAX = 255
 #: Marks the idempotency key of a single call. After the job's end, the server compares such a signal by its value.
 GENERATED_KEY_PREFIX = "windlass-call-"
 
@@ -65,8 +64,8 @@ def encode_signal(
     key = GENERATED_KEY_PREFIX + uuid.uuid4().hex if key is None else key
     if not (isinstance(key, str) and key):
         raise ValueError("idempotency_key must be a string that is not empty")
-    if not (key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX):
-        key = hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()  # A header cannot carry it unchanged.
+    if not (key.isascii() and key.isprintable() and key == key.strip(' "') and len(key) <= _KEY_BYTES_MAX):
+        key = derived_id(key)  # A header cannot carry it unchanged. The server and TypeScript derive the same.
     if isinstance(signal, Signal):
         codec = codec_of(signal.value, strict, f"value of the signal {name!r}")
     else:
