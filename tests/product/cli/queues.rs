@@ -123,6 +123,9 @@ fn job_wait_explains_why_a_job_is_not_running() {
     server.run(&["queue", "pause", "nobody"]).ok();
     let output = server.run(&["job", "wait", &id, "--timeout", "3s"]);
     assert!(output.err.contains("is waiting: queue nobody is paused"), "{}", output.err);
+    let delayed = server.run(&["job", "enqueue", "k", "-q", "nobody", "--delay", "1h", "--json"]).ok().json();
+    let delayed = server.run(&["job", "get", delayed["id"].as_str().expect("an id")]).ok();
+    assert!(delayed.out.contains("queue nobody is paused"), "{}", delayed.out);
     let _worker = server.worker(&["--queues", "nobody"]);
     server.run(&["queue", "resume", "nobody"]).ok();
     let job =

@@ -143,9 +143,8 @@ pub(crate) fn describe(request: &Request) -> String {
             (false, None) => format!("queue {}", it.queue),
         },
         Request::AcceptClock(it) if it.dry_run => "only counted".to_owned(),
-        Request::ResetFailures(it) => {
-            format!("{}{:.400}", if it.hooks { "hooks of " } else { "" }, privacy::filter(it.filter.trim()))
-        }
+        Request::ResetFailures(it) if it.hooks => format!("hooks: {:.400}", privacy::filter(&it.filter)),
+        Request::ResetFailures(it) => format!("{:.400}", privacy::filter(it.filter.trim())),
         Request::LimitWorker(it) => {
             let limit = it.concurrency.map_or("no limit".to_owned(), |limit| format!("concurrency {limit}"));
             format!("{:.256}: {limit}", it.worker)

@@ -60,13 +60,8 @@ impl DispatcherParts {
     /// Explains why a ready job is not running, if the cause is a pause, a limit or the lack of a suitable
     /// worker.
     async fn why_waiting(&self, queue: &QueueHandle, job: &JobView) -> Option<String> {
-        if job.awaits_children() {
-            return Some("waits until the children of its job have stopped".to_owned());
-        }
         if job.state == JobState::Scheduled {
-            let is_paused = queue.read(|queue, now| queue.snapshot(now).paused).await.ok()?;
-            let pause = is_paused.then(|| format!("queue {} is paused", job.queue));
-            return why_key_waits(queue, job).await.or(pause);
+            return why_scheduled_waits(queue, job).await;
         }
         if job.state != JobState::Ready {
             return None;
@@ -234,6 +229,15 @@ pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
 fn spans(rate: StartRate, wait_ms: u64) -> [humantime::FormattedDuration; 2] {
     let wait_ms = if wait_ms < 1_000 { wait_ms } else { wait_ms.next_multiple_of(1_000) };
     [rate.per_ms, wait_ms].map(|ms| humantime::format_duration(Duration::from_millis(ms)))
+}
+
+/// Explains what a scheduled job waits for besides its time.
+async fn why_scheduled_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
+    if job.awaits_children() {
+        return Some("waits until the children of its job have stopped".to_owned());
+    }
+    let is_paused = queue.read(|queue, now| queue.snapshot(now).paused).await.ok()?;
+    why_key_waits(queue, job).await.or_else(|| is_paused.then(|| format!("queue {} is paused", job.queue)))
 }
 
 /// Names the running job that a ready job is waiting for, if both have the unique option `rerun`.

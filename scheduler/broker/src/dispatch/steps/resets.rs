@@ -15,7 +15,7 @@ use windlass_core::workflow::{Workflow, read};
 use super::{change_waits, pick_steps, taken_signals};
 use crate::access::rights::denied;
 use crate::dispatch::DispatcherParts;
-use crate::queue::{Purpose, Wanted, step_command, unreadable};
+use crate::queue::{Purpose, QueueRegistry, Wanted, step_command, unreadable};
 use crate::store::writer::StoreWriter;
 
 /// The number of dead jobs whose steps are read at a time.
@@ -45,23 +45,12 @@ impl DispatcherParts {
         let mut count = 0;
         for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
             let resets = jobs.iter().map(async |job| match call.hooks {
-                true => self.reopen(grant, job).await,
+                true => reopen(&self.registry, grant, job).await,
                 false => self.reset_failure(job).await,
             });
             count += try_join_all(resets).await?.iter().sum::<u64>();
         }
         Ok(FailuresReset { count, next: page.next })
-    }
-
-    /// Allows a job to be retried after its failure hook, unless that hook can still run and would then undo
-    /// the retry too. Returns 1 if the job was changed.
-    async fn reopen(&self, grant: &Grant, job: &JobView) -> Result<u64, ApiError> {
-        let Some(id) = job.hook().filter(|_| job.meta.run.is_closed) else { return Ok(0) };
-        match self.registry.find_job(Wanted { id, queue: Some(&job.queue), grant }, Purpose::Change).await {
-            Ok((_, hook)) if hook.state == JobState::Dead || !hook.state.is_final() => Ok(0),
-            Err(error) if error.code != ErrorCode::NotFound => Err(error),
-            _ => self.registry.change_job(job.queue.clone(), job.id, StepAction::Reopen).await,
-        }
     }
 
     /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the
@@ -145,6 +134,17 @@ impl DispatcherParts {
             wait.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
         }
         Ok(Done { count })
+    }
+}
+
+/// Allows a job to be retried after its failure hook, unless that hook can still run and would then undo
+/// the retry too. Returns 1 if the job was changed.
+async fn reopen(registry: &QueueRegistry, grant: &Grant, job: &JobView) -> Result<u64, ApiError> {
+    let Some(id) = job.hook().filter(|_| job.meta.run.is_closed) else { return Ok(0) };
+    match registry.find_job(Wanted { id, queue: Some(&job.queue), grant }, Purpose::Change).await {
+        Ok((_, hook)) if hook.state == JobState::Dead || !hook.state.is_final() => Ok(0),
+        Err(error) if error.code != ErrorCode::NotFound => Err(error),
+        _ => registry.change_job(job.queue.clone(), job.id, StepAction::Reopen).await,
     }
 }
 
