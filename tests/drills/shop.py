@@ -10,7 +10,14 @@ import time
 import urllib.request
 from typing import NoReturn
 
-from windlass_queue import TIMED_OUT, Retry, StepFailed, Windlass, current_job, with_cost
+from windlass_queue import (
+    TIMED_OUT,
+    Retry,
+    StepFailed,
+    Windlass,
+    current_job,
+    with_cost,
+)
 
 jobs = Windlass()
 # The steady load sends three calls at once, so one of them waits.
