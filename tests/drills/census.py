@@ -10,7 +10,9 @@ from servers import Node, Servers
 
 #: The regions of settings and bounded logs, with the most records that the shop leaves in each. Others must be empty.
 PERMANENT = {"m": 20, "q": 4, "p": 20, "6": 20, "s": 3, "n": 6, "y": 630, "u": 10_000, "7": 20, "<": 20, "v": 20}
-PERMANENT |= dict.fromkeys("58:;=>?b", 20)
+PERMANENT |= dict.fromkeys("58:;=>?", 20)
+# The budget has its rules, its shared use, and a chart of 180 minutes that only a new draw shortens.
+PERMANENT["b"] = 2 + 180
 _RECORDS = 2
 
 
