@@ -264,7 +264,7 @@ impl Budgets {
         let ledger = self.ledgers.entry(call.budget.clone()).or_default();
         // The function is called only after this reply, so a repeated draw must count from now.
         if let Some(earlier) = &earlier {
-            ledger.correct(now, &earlier.group, earlier.at, &earlier.amounts, &Amounts::new());
+            ledger.correct(now, &earlier.group, earlier.at, &earlier.counted(), &Amounts::new());
         }
         let waiter = Waiter {
             queue: call.lease.queue,
@@ -278,8 +278,13 @@ impl Budgets {
         if !ledger.draw(now, id, waiter, earlier.is_some(), may_wait) {
             return Ok(self.pending(wait(if may_wait { WAIT_MS_MAX } else { OVERFLOW_WAIT_MS })));
         }
-        let draw =
-            OpenDraw { budget: call.budget, group: job.group, amounts: call.amounts, at: now, used: None };
+        let draw = OpenDraw {
+            budget: call.budget,
+            group: job.group,
+            amounts: call.amounts.into(),
+            at: now,
+            used: None,
+        };
         self.draws.insert(key, draw);
         Ok(self.pending(Drawn { draw: Some(format!("{key:032x}")), wait: None }))
     }
@@ -294,7 +299,7 @@ impl Budgets {
             return Ok(self.pending(false));
         };
         if let Some(ledger) = self.ledgers.get_mut(&draw.budget) {
-            ledger.correct(now, &draw.group, draw.at, &before, draw.counted());
+            ledger.correct(now, &draw.group, draw.at, &before, &draw.counted());
             ledger.line.advance(now);
         }
         Ok(self.pending(true))

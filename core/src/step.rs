@@ -102,7 +102,7 @@ pub enum StepAction {
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
     /// Allows a dead job to be retried after its failure hook. The reply is `Done(1)`, or `Done(0)` if
-    /// nothing kept it from that.
+    /// it was not closed or another job has its unique key.
     Reopen,
     /// Starts a failure hook that has waited for the children of its job. The reply is `Done(1)`, or
     /// `Done(0)` if it no longer waits.

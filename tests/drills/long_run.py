@@ -75,7 +75,8 @@ def restart_a_year_ahead(drill: Drill, erasures: Erasures) -> list[str]:
     library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
     # The id of a dead job is remembered from the time of its deletion, so it expires only at the second restart.
     # The scan that follows that restart keeps it, because the jump is not accepted yet. The third restart removes it.
-    for days in 366, 368, 368:
+    # By then, a copy from the first restart is older than the three days that the backup keeps, and replaces all others.
+    for days in 366, 370, 370:
         for node in drill.servers.nodes:
             node.process.terminate()
             node.process.wait()
@@ -86,9 +87,11 @@ def restart_a_year_ahead(drill: Drill, erasures: Erasures) -> list[str]:
         with contextlib.suppress(Violation):
             until("everything has expired", lambda: not leftovers(census(drill.servers), erased))
     after = census(drill.servers)
+    with contextlib.suppress(Violation):
+        until("all erasures are done", lambda: {*erasures.states()} <= {"done"})
     print(f"records: {before.total()} at the end, {after.total()} a year later", flush=True)
     print(f"erasures: {dict(collections.Counter(erasures.states()))}", flush=True)
-    unfinished = [f"an erasure is still {state}" for state in {*erasures.states()} - {"in_backup", "done"}]
+    unfinished = [f"an erasure is still {state}" for state in {*erasures.states()} - {"done"}]
     return leftovers(after, erased) + unfinished
 
 

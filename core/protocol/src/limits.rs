@@ -69,6 +69,8 @@ pub const GROUP_LIMITS_MAX: usize = 10_000;
 pub const HEADERS_BYTES_MAX: usize = 8 * 1024;
 /// The maximum length of a unique key in bytes. To use longer values, derive the key from the payload.
 pub(crate) const UNIQUE_KEY_BYTES_MAX: usize = 1_024;
+/// The maximum length of the HTTP header `Idempotency-Key` in bytes.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// The maximum number of delays in a list backoff.
 pub(crate) const BACKOFF_LIST_MAX: usize = 64;
 /// The highest `max_attempts` that a job may have.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 
-use super::{Amounts, hash, records};
+use super::{Amount, Amounts, hash, records};
 use crate::requests::ops::{CorrectDraw, DrawFromBudget};
 use crate::series::HOUR_MS;
 use crate::store::Write;
@@ -20,19 +20,39 @@ const EXPIRED_AT_ONCE: usize = 1_024;
 /// The bits of a draw's id that identify its lease.
 const LEASE_BITS: u128 = u128::MAX << 64;
 
+/// The entries of [`Amounts`], with the same encoding. The smallest node of a map has room for eleven
+/// entries, which would triple the memory of a typical draw.
+#[derive(Debug, Encode, Decode)]
+pub(super) struct AmountList(Box<[(String, Amount)]>);
+
+impl From<Amounts> for AmountList {
+    fn from(amounts: Amounts) -> AmountList {
+        // Collecting into a box would first allocate room for four entries.
+        let mut entries = Vec::with_capacity(amounts.len());
+        entries.extend(amounts);
+        AmountList(entries.into())
+    }
+}
+
+impl AmountList {
+    pub(super) fn to_map(&self) -> Amounts {
+        self.0.iter().cloned().collect()
+    }
+}
+
 #[derive(Debug, Encode, Decode)]
 pub(super) struct OpenDraw {
     pub(super) budget: String,
     pub(super) group: String,
-    pub(super) amounts: Amounts,
+    pub(super) amounts: AmountList,
     pub(super) at: Timestamp,
     /// The amounts of all units after the last correction.
-    pub(super) used: Option<Amounts>,
+    pub(super) used: Option<AmountList>,
 }
 
 impl OpenDraw {
-    pub(super) fn counted(&self) -> &Amounts {
-        self.used.as_ref().unwrap_or(&self.amounts)
+    pub(super) fn counted(&self) -> Amounts {
+        self.used.as_ref().unwrap_or(&self.amounts).to_map()
     }
 }
 
@@ -78,8 +98,9 @@ impl OpenDraws {
     /// Forgets the draw with this id, and returns it if the request only repeats it. After a correction or
     /// with another cost, the request is for a new call.
     pub(super) fn take_repeated(&mut self, id: u128, call: &DrawFromBudget) -> Option<OpenDraw> {
-        self.remove(id)
-            .filter(|draw| draw.used.is_none() && draw.budget == call.budget && draw.amounts == call.amounts)
+        self.remove(id).filter(|draw| {
+            draw.used.is_none() && draw.budget == call.budget && draw.counted() == call.amounts
+        })
     }
 
     /// Returns the corrected draw, and the amounts that have counted for it so far.
@@ -90,14 +111,14 @@ impl OpenDraws {
         else {
             return Ok(None);
         };
-        if let Some(unit) = call.used.keys().find(|unit| !draw.amounts.contains_key(*unit)) {
+        let before = draw.counted();
+        if let Some(unit) = call.used.keys().find(|unit| !before.contains_key(*unit)) {
             return Err(format!(
                 "the draw has no unit {:?}; give it an estimate, which may be 0",
                 format!("{unit:.100}")
             ));
         }
-        let before = draw.counted().clone();
-        draw.used = Some(before.clone().into_iter().chain(call.used.clone()).collect());
+        draw.used = Some(Amounts::from_iter(before.clone().into_iter().chain(call.used.clone())).into());
         self.changed.insert(id);
         Ok(Some((draw, before)))
     }

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use windlass_protocol::filter::Filter;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{Compare, JobSpec, JobState};
-use windlass_protocol::limits;
+use windlass_protocol::limits::{self, IDEMPOTENCY_KEY_BYTES_MAX};
 use windlass_protocol::requests::{
     Comparison, EnqueueOutcome, Enqueued, JobQuery, Published, TOPIC_EXCHANGE, body, ops,
 };
@@ -25,8 +25,6 @@ use crate::{Dashboard, trace_context};
 
 /// The default timeout when waiting for a job or a workflow, in milliseconds.
 const WAIT_MS_DEFAULT: u64 = 30_000;
-/// The maximum length of an `Idempotency-Key`.
-const KEY_BYTES_MAX: usize = 255;
 
 /// The id of an enqueued job. If `duplicate_of` is present, the job already existed and no second job was
 /// created.
@@ -79,8 +77,9 @@ impl IdempotencyKey {
         let text = value.to_str().unwrap_or("").trim();
         // The IETF draft for `Idempotency-Key` requires quotes around the value, but most clients omit them.
         let key = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            let detail = format!("the Idempotency-Key must have 1 to {KEY_BYTES_MAX} ASCII characters");
+        if key.is_empty() || key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
+            let detail =
+                format!("the Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} ASCII characters");
             return Err(Problem::malformed(detail));
         }
         Ok(Some(IdempotencyKey(key.to_owned())))

@@ -148,6 +148,7 @@ fn job_with_steps_is_retried_after_its_hook_only_on_request() {
         &["--despite-hook"],
     );
     assert_eq!(api.post("/queues/default/dead/retry")["count"], 0);
+    assert_mentions(&api.command("job retry --dead --queue default"), &["skipped", &id]);
     assert_mentions(&api.command("bulk retry kind:order --reset-failure --yes"), &["1 skipped"]);
     assert_eq!(api.get(&path)["state"], "dead");
 

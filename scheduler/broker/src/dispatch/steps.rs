@@ -27,14 +27,12 @@ use crate::queue::{
 };
 use crate::store::writer::StoreWriter;
 
-/// The longest idempotency key in an HTTP header.
-const HEADER_KEY_BYTES_MAX: usize = 255;
-
 /// Returns the idempotency key of a signal as the HTTP libraries send it, so that a repetition is recognised
 /// whichever client sends it. They hash a key that a header cannot carry unchanged.
 fn as_in_header(key: String) -> String {
     let is_printable = key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
-    let fits = is_printable && key.len() <= HEADER_KEY_BYTES_MAX && key.trim_matches([' ', '"']) == key;
+    let fits =
+        is_printable && key.len() <= limits::IDEMPOTENCY_KEY_BYTES_MAX && key.trim_matches([' ', '"']) == key;
     if fits { key } else { JobId::derived(key).to_string() }
 }
 

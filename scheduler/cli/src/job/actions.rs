@@ -3,10 +3,10 @@
 
 use std::io::IsTerminal;
 
-use windlass_protocol::filter::quote;
+use windlass_protocol::filter::{Filter, quote};
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{JobState, OnCancel};
-use windlass_protocol::requests::{JobView, ops};
+use windlass_protocol::requests::{JobQuery, JobView, ops};
 
 use crate::connect::Server;
 use crate::error::{CliError, Failures};
@@ -66,8 +66,17 @@ pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Resu
         let request = |id| ops::RetryJob { id, queue: queue.clone(), reset_attempts };
         return each(server, &ids, request, describe, out).await;
     };
-    let request = ops::RetryDead { queue: name.clone(), kind, reset_attempts };
-    all_dead(server, name, request, "made ready", out).await
+    let request = ops::RetryDead { queue: name.clone(), kind: kind.clone(), reset_attempts };
+    all_dead(server, name, request, "made ready", out).await?;
+    if out.json {
+        return Ok(());
+    }
+    // The server skips jobs because of their failure hooks or unique keys, and does not count them.
+    let dead = JobQuery { queue, state: Some(JobState::Dead), kind, ..JobQuery::default() };
+    let search =
+        ops::SearchJobs { filter: Filter::of_query(&dead).to_string(), cursor: None, limit: Some(1) };
+    let Some(JobView { id, .. }) = server.call(search).await?.jobs.pop() else { return Ok(()) };
+    out.line(format!("dead jobs remain; if {id} was skipped, `windlass job retry {id}` says why"))
 }
 
 /// Runs `windlass job delete`.

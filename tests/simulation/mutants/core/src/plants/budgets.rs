@@ -20,8 +20,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["rates hold"],
         edits: &[Edit {
             file: "budget/draws.rs",
-            find: "let before = draw.counted().clone();",
-            plant: "let before = if PLANTED { draw.amounts.clone() } else { draw.counted().clone() };",
+            find: "let before = draw.counted();",
+            plant: "let before = if PLANTED { draw.amounts.to_map() } else { draw.counted() };",
         }],
     },
     Plant {
