@@ -73,9 +73,10 @@ class Drill:
         jobs = {job["id"]: job for job in self._jobs()}
         ledger, ended = self.read_ledger()
         findings = [f"the confirmed job {id} is missing" for id in self._confirmed if id not in jobs]
+        has_crashes = any(job["kind"] == "crash" for job in jobs.values())
         for id, job in jobs.items():
             about = f"{job['queue']} {job['kind']} {id}"
-            findings += [f"{about}: {finding}" for finding in _findings(job, ledger[id], ended)]
+            findings += [f"{about}: {finding}" for finding in _findings(job, ledger[id], ended, has_crashes)]
         findings += self._orders.check()
         if findings:
             raise Violation("\n".join(findings))
@@ -114,13 +115,14 @@ class Drill:
         return [job for page in pages for job in page["jobs"]]
 
 
-def _findings(job: dict[str, Any], lines: list[tuple[str, int]], ended: set[int]) -> list[str]:
+def _findings(job: dict[str, Any], lines: list[tuple[str, int]], ended: set[int], has_crashes: bool) -> list[str]:
     """`ended` has the processes that crashed or were killed."""
     if job["kind"] == "crash":
         return [] if job["state"] == "dead" else ["it is not dead"]
     findings = []
     # A job with more attempts must outlive its neighbours' crashes.
-    may_be_dead = job["max_attempts"] == 1 and bool(lines) and lines[-1][1] in ended
+    # An aborting process keeps its connections for a moment, so it can receive a job that it never begins.
+    may_be_dead = job["max_attempts"] == 1 and (lines[-1][1] in ended if lines else has_crashes)
     if job["state"] == "dead" and not may_be_dead:
         findings.append(f"it is dead through no fault of its own: {job['reason']}")
     for effect in EFFECTS[job["kind"]]:
