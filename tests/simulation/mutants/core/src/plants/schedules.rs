@@ -22,7 +22,7 @@ pub const PLANTS: &[Plant] = &[
             Edit {
                 file: "queue/machine.rs",
                 find: "self.commits.begin_command();",
-                plant: "self.commits.begin_command(); if PLANTED { fx.writes.append(&mut self.late); }",
+                plant: "self.commits.begin_command();\nif PLANTED { fx.writes.append(&mut self.late); }",
             },
             Edit {
                 file: "queue/admission/enqueue.rs",
