@@ -21,7 +21,7 @@ const EXPIRED_AT_ONCE: usize = 1_024;
 const LEASE_BITS: u128 = u128::MAX << 64;
 
 /// The entries of [`Amounts`], with the same encoding. The smallest node of a map has room for eleven
-/// entries, which would triple the memory of a typical draw.
+/// entries, which would more than double the memory of a typical draw.
 #[derive(Debug, Encode, Decode)]
 pub(super) struct AmountList(Box<[(String, Amount)]>);
 
