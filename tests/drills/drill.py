@@ -121,8 +121,9 @@ def _findings(job: dict[str, Any], lines: list[tuple[str, int]], ended: set[int]
         return [] if job["state"] == "dead" else ["it is not dead"]
     findings = []
     # A job with more attempts must outlive its neighbours' crashes.
-    # An aborting process keeps its connections for a moment, so it can receive a job that it never begins.
-    may_be_dead = job["max_attempts"] == 1 and (lines[-1][1] in ended if lines else has_crashes)
+    # An aborting Node process can still receive a job, and cannot report that it never began it.
+    may_be_lost = lines[-1][1] in ended if lines else has_crashes and job["queue"] == "typescript"
+    may_be_dead = job["max_attempts"] == 1 and may_be_lost
     if job["state"] == "dead" and not may_be_dead:
         findings.append(f"it is dead through no fault of its own: {job['reason']}")
     for effect in EFFECTS[job["kind"]]:

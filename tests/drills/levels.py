@@ -13,9 +13,6 @@ from servers import Servers
 SECONDS_BETWEEN_SAMPLES = 10
 #: The factor by which the last quarter of a run may exceed the third. Times are noisy.
 GROWTH_MAX = {"memory_mib": 1.1, "descriptors": 1.1, "disk_mib": 1.1, "enqueue_ms": 2}
-#: Below this size, the files need not be level. The embedded store rewrites sled's files only from 256 MiB, and takes
-#: and returns up to eight journal segments of 32 MiB.
-FLOORS = {"disk_mib": 512}
 
 
 class Levels:
@@ -59,6 +56,6 @@ class Levels:
             # The descriptors alternate between two levels as clients move between nodes, and so would the median.
             levels = [statistics.quantiles(values[number * size : (number + 1) * size])[2] for number in range(4)]
             print(f"{name}, by quarters: {', '.join(f'{level:.1f}' for level in levels)}", flush=True)
-            if levels[3] > max(levels[2] * growth, FLOORS.get(name, 0)):
+            if levels[3] > levels[2] * growth:
                 findings.append(f"{name} grows in the second half")
         return findings
